@@ -285,35 +285,79 @@ async fn renames_and_casts_do_not_stop_mirroring_of_other_tables() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn switch_names_a_dropped_table_that_was_created_again() {
+/// Drops tables before and after a cutover, and uses their retained copies again.
+async fn assert_retained_tables_are_replicated_once_changed(engines: [Engine; 2]) {
     let dir = TestDir::new();
-    let pair = DatabasePair::new([Engine::Mariadb; 2], &dir)
-        .await
-        .expect("available");
+    let pair = DatabasePair::new(engines, &dir).await.expect("available");
     let (source, target) = (&pair.source, &pair.target);
-    let create = "CREATE TABLE legacy (id int PRIMARY KEY)";
-    source.exec(&[create]).await;
-    let fixture = CutoverFixture::start(dir, &source.url, &target.url, "", &[]).await;
+    let create = |name: &str| format!("CREATE TABLE {name} (id int PRIMARY KEY)");
+    for name in ["early", "recreated", "unused", "large"] {
+        let insert = format!("INSERT INTO {name} VALUES (0)");
+        source.exec(&[create(name), insert]).await;
+    }
+    let values = Vec::from_iter((1..30_000).map(|id| format!("({id})"))).join(",");
+    let fill = format!("INSERT INTO large VALUES {values}");
+    source.exec(&[fill]).await;
+    let options = ["--drift", "apply"];
+    let fixture = CutoverFixture::start(dir, &source.url, &target.url, "", &options).await;
+    let until_true = async |database: &Database, sql: &str| {
+        let holds = || async { (database.query_bool(sql).await == Ok(true)).then_some(()) };
+        until(sql, short_wait(), holds).await;
+    };
+    source
+        .exec(&["DROP TABLE early", "ALTER TABLE bill ADD first_note int"])
+        .await;
+    until_true(target, "SELECT count(first_note) = 0 FROM bill").await;
+    fixture.until_ready("cutover").await;
     fixture.switch("cutover").await;
     target
-        .exec(&["DROP TABLE legacy", "ALTER TABLE bill ADD note int"])
+        .exec(&[
+            "INSERT INTO early VALUES (1)",
+            "DROP TABLE recreated, unused, large",
+            "ALTER TABLE bill ADD note int",
+        ])
         .await;
-    until("the changes to reach the source", short_wait(), || async {
-        let columns = table_columns(source).await.join(",");
-        columns.contains("bill note").then_some(())
-    })
-    .await;
+    until_true(source, "SELECT count(*) = 2 FROM early").await;
+    until_true(source, "SELECT count(note) = 0 FROM bill").await;
     fixture.until_ready("reverse").await;
     fixture.switch("reverse").await;
-    source.exec(&["DROP TABLE legacy", create]).await;
 
-    let dry_run = fixture.run(&["cutover", "--dry-run"]).await;
-    let is_named = |line: &str| line.contains("tables-left-behind") && line.contains("legacy");
-    assert!(dry_run.stdout.lines().any(is_named), "{dry_run}");
+    let create = create("recreated");
+    let insert = "INSERT INTO recreated VALUES (7)";
+    source
+        .exec(&["DROP TABLE recreated", &create, insert])
+        .await;
+    until_true(target, "SELECT sum(id) = 7 FROM recreated").await;
+    // Only a switch reads enough of a large table to find this row.
+    source.exec(&["INSERT INTO large VALUES (30000)"]).await;
+    until("the second cutover", short_wait(), || async {
+        (fixture.run(&["cutover", "--wait"]).await.code == 0).then_some(())
+    })
+    .await;
+    let has_all_rows = target.query_bool("SELECT count(*) = 30001 FROM large");
+    assert_eq!(has_all_rows.await, Ok(true));
+    assert!(
+        target
+            .query_bool("SELECT id = 0 FROM unused")
+            .await
+            .is_err()
+    );
+    target.exec(&["INSERT INTO recreated VALUES (1)"]).await;
+    until_true(source, "SELECT sum(id) = 8 FROM recreated").await;
     let dir = fixture.complete().await;
     pair.tear_down().await;
     drop(dir);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn retained_tables_are_replicated_once_changed_on_postgres() {
+    assert_retained_tables_are_replicated_once_changed([Engine::PostgresHeld; 2]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn retained_tables_are_replicated_once_changed_between_engines() {
+    assert_retained_tables_are_replicated_once_changed([Engine::Mariadb, Engine::PostgresHeld])
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -14,6 +14,8 @@ mod lag_and_timeout_decisions;
 pub mod merged_sequences;
 pub mod mirrored_objects;
 pub mod named_sequences;
+#[doc(hidden)]
+pub mod retained_tables;
 pub mod reverse_replication_plan;
 pub mod schema_changes;
 pub mod sequence_values;

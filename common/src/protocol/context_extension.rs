@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::table_sync::SyncContext;
 use crate::base::id::{JobUid, TableNo};
 use crate::cdc::lineage::SourceOrigin;
+use crate::cutover::retained_tables::RetainedTable;
 use crate::plan::PartitionSpec;
 use crate::schema::WriteCounters;
 use crate::schema::inventory::Item;
@@ -59,6 +60,9 @@ pub struct JobContextExtension {
     /// The tables that CDC and syncs skip. Workers must not cache them.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub suspended_tables: BTreeSet<TableNo>,
+    /// The tables that reverse replication excludes until they change.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub retained_tables: Vec<RetainedTable>,
     /// The DDL baseline that a holder of the snapshot has reported. Workers must not cache it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ddl_baseline: Option<String>,

@@ -431,6 +431,7 @@ impl Job {
 
     /// Takes over the position and the table states of a checkpoint.
     pub(crate) fn adopt_checkpoint(&mut self, checkpoint: Checkpoint) {
+        self.select_changed_retained_tables(&checkpoint.apart.newcomers);
         let departed = &self.apart.newcomers - &checkpoint.apart.newcomers;
         self.adopt_suspensions(&checkpoint.apart);
         let known = self.followed.replace(checkpoint).unwrap_or_default();

@@ -2,12 +2,16 @@
 //! to the old side. It copies nothing, and waits in the Following phase until the commit point
 //! gives it a start position.
 
+use std::collections::BTreeSet;
+
 use super::wrong_state;
 use crate::base::error_code::Failure;
 use crate::base::id::{JobId, TableNo};
 use crate::cdc::Position;
 use crate::cutover::translated_schema::can_translate_schema;
-use crate::cutover::{ReverseReplication, reverse_replication_plan, target_only_columns};
+use crate::cutover::{
+    ReverseReplication, retained_tables, reverse_replication_plan, target_only_columns,
+};
 use crate::protocol::task::TaskKind;
 use crate::spec::group::database_schemas;
 use crate::spec::job::{JobSpec, exact_pattern};
@@ -97,11 +101,12 @@ impl State {
         };
         cutover.reverse = Some(JobId(number));
         let mut reverse = ReverseReplication::new(id, cutover.round, cutover.to.other());
-        let (mut unrelated, mut columns) = (Vec::new(), Vec::new());
+        let (mut unrelated, mut columns, mut retained) = (Vec::new(), Vec::new(), Vec::new());
         let (mut translates, mut databases) = (false, Vec::new());
         if let (Some(switch), Some(plan)) = (&mut cutover.switch, &job.plan) {
             reverse.owner = Some(job.uid.clone());
             unrelated = std::mem::take(&mut switch.unrelated_tables);
+            retained = retained_tables::take_entries(&mut unrelated);
             databases = database_schemas::take_unrelated(&mut unrelated);
             columns = target_only_columns::take_entries(&mut unrelated);
             // After a direction that did not mirror the schema, the two schemas may differ.
@@ -120,6 +125,7 @@ impl State {
             .extend(unrelated.iter().map(|name| exact_pattern(name)));
         let mut stream = Job::new(child_job_uid(&job.uid, number), spec, now);
         stream.extension.group = job.group().cloned();
+        stream.retained_tables = retained;
         stream.waits = true;
         stream.begin_phase();
         self.next_job = number;
@@ -222,6 +228,18 @@ impl State {
 }
 
 impl Job {
+    /// Stops excluding the retained tables that CDC reports as new, because they have changed.
+    pub(crate) fn select_changed_retained_tables(&mut self, new_tables: &BTreeSet<String>) {
+        for table in self
+            .retained_tables
+            .extract_if(.., |it| new_tables.contains(&it.name))
+        {
+            let pattern = exact_pattern(&table.name);
+            self.spec.exclude.retain(|it| *it != pattern);
+            self.revision += 1;
+        }
+    }
+
     /// Returns whether the job failed on a value that its target cannot store.
     pub(crate) fn failed_on_value(&self) -> bool {
         self.failure.as_ref().is_some_and(Failure::names_a_value)

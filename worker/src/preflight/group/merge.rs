@@ -332,8 +332,18 @@ async fn digest(database: &dyn Connector, table: &TableSchema) -> Result<Digest>
 /// Digests the requested rows, whose columns correspond to those of `table`.
 pub(crate) async fn digest_rows(
     database: &dyn Connector,
+    request: ReadRequest,
+    table: &TableSchema,
+) -> Result<Digest> {
+    digest_first_rows(database, request, table, u64::MAX).await
+}
+
+/// Stops after the batch with which the digest exceeds `rows_max`.
+pub(crate) async fn digest_first_rows(
+    database: &dyn Connector,
     mut request: ReadRequest,
     table: &TableSchema,
+    rows_max: u64,
 ) -> Result<Digest> {
     // This includes the rows of a partitioned table's partitions.
     request
@@ -346,7 +356,9 @@ pub(crate) async fn digest_rows(
             .map(|it| DigestColumn::as_it_is(&it.canonical)),
     );
     let (mut reader, mut digest) = (database.read(request).await?, Digest::default());
-    while let Some(batch) = reader.next().await? {
+    while digest.rows <= rows_max
+        && let Some(batch) = reader.next().await?
+    {
         batch.digest_into(&columns, &mut RowHasher::default(), &mut digest);
     }
     Ok(digest)

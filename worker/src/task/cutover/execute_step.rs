@@ -7,16 +7,10 @@ use common::base::error_code::{Code, ErrorClass};
 use common::base::fault_injection::Fault;
 use common::cdc::Position;
 use common::cutover::sequence_values::{map_sequence_values, require_values_fit};
-use common::cutover::translated_schema::can_translate_schema;
-use common::cutover::{
-    CutoverOperation, CutoverTask, HookKind, InstalledBlocks, Side, reverse_replication_plan,
-};
-use common::plan::naming;
+use common::cutover::{CutoverOperation, CutoverTask, HookKind, InstalledBlocks, Side};
 use common::plan::preflight_result::Check;
 use common::protocol::task::TaskResult;
-use common::schema::TableSchema;
 use common::schema::inventory::{Item, Reason};
-use common::spec::group::database_schemas;
 use connector_base::api::foreign_keys::KeyOperation;
 use connector_base::shared::fault_injection;
 use connector_base::{Error, Result};
@@ -24,7 +18,10 @@ use connector_base::{Error, Result};
 use super::endpoint::{
     CutoverEndpoint, call_hook, group_of, leaves_to_primary, plan_without_dropped,
 };
-use super::{definitions, prechecks, probe, recovery, shard_sequences, shards, unplanned_tables};
+use super::{
+    definitions, prechecks, probe, recovery, shard_sequences, shards, unplanned_tables,
+    unrelated_tables,
+};
 use crate::preflight;
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
@@ -232,48 +229,11 @@ async fn install_blocks(ctx: &TaskContext, step: &CutoverTask) -> Result<Install
         Box::pin(shard_sequences::interleave(ctx, &plan, step.to)).await?;
     }
     Box::pin(extension_data::prepare_cutover(ctx, step)).await?;
-    let (spec, plan) = (&ctx.job.spec, ctx.plan()?);
-    let databases = unrelated_databases(ctx, &old, &new).await?;
-    let mut unrelated_tables = Vec::from_iter(
-        databases
-            .iter()
-            .map(|it| database_schemas::unrelated_entry(it)),
-    );
-    if reverse_replication_plan::can_mirror_schema(spec, plan) || can_translate_schema(spec, plan) {
-        let (from, to) = (plan.source.engine, plan.target.engine);
-        let mut tables =
-            naming::selectable_tables(new.connector.source_tables(spec).await?, from, to);
-        tables.retain(|it| it.schema.iter().all(|name| !databases.contains(name)));
-        let mut chosen = spec.choose(if step.to.is_source() { from } else { to }, &tables);
-        for name in new.work.tables.iter().map(TableSchema::full_name) {
-            chosen.remove(&name);
-        }
-        unrelated_tables.extend(chosen);
-    }
-    if prechecks::needs_reverse(ctx, step) {
-        for column in prechecks::find_target_only_columns(&old, &new).await? {
-            unrelated_tables.push(column.to_entry());
-        }
-    }
+    let unrelated_tables = Box::pin(unrelated_tables::list(ctx, step, &old, &new)).await?;
     Ok(InstalledBlocks {
         blocked_ms: u64::try_from(blocked.as_millis()).unwrap_or(u64::MAX),
         unrelated_tables,
     })
-}
-
-/// If databases are the job's schemas, returns those that only the new side has.
-async fn unrelated_databases(
-    ctx: &TaskContext,
-    old: &CutoverEndpoint,
-    new: &CutoverEndpoint,
-) -> Result<Vec<String>> {
-    let Some(selection) = ctx.job.spec.source.databases() else {
-        return Ok(Vec::new());
-    };
-    let mut names = new.connector.database_server()?.list_databases().await?;
-    let moved = old.connector.database_server()?.list_databases().await?;
-    names.retain(|name| selection.selects(name) && !moved.contains(name));
-    Ok(names)
 }
 
 /// Advances the new side's sequences and AUTO_INCREMENT values to those of the old side, so that no

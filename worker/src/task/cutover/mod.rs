@@ -18,3 +18,4 @@ pub mod recovery;
 pub(super) mod shard_sequences;
 pub(crate) mod shards;
 mod unplanned_tables;
+mod unrelated_tables;

@@ -486,7 +486,7 @@ pub async fn unreplicated_children(
 
 /// Warns about tables on the active side that are not replicated. Replication of fixed tables lacks
 /// those created after the previous switch. Replication of schema changes excludes the names that
-/// only this side had then, such as that of a dropped table, even if the table was created again.
+/// only this side had then.
 async fn check_unreplicated_tables(
     ctx: &TaskContext,
     step: &CutoverTask,
@@ -530,7 +530,7 @@ async fn check_unreplicated_tables(
     let shown = new[..new.len().min(NAMES_SHOWN_MAX)].join(", ");
     let found = format!("tables that are not replicated ({}): {shown}", new.len());
     let impact = format!(
-        "these tables are new, have the name of a dropped table or were never part of the job, and \
+        "these tables are new, were dropped on the other side or were never part of the job, and \
          remain writable on the {}; copy any that applications need to the {} with a separate job",
         step.to.other(),
         step.to

@@ -12,6 +12,7 @@ pub(super) mod port_objects;
 mod rejected_objects;
 pub(super) mod replicate_drop_table;
 mod restricted_ddl;
+pub(super) mod retained_tables;
 pub(super) mod saved_access;
 pub(super) mod sync_definitions;
 mod table_ddl;

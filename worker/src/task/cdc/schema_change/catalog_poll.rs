@@ -17,6 +17,7 @@ use super::trace::Trigger;
 use crate::task::cdc::{ApplyBuffer, CdcTask};
 use crate::task::inspect::schema_drift;
 use crate::task::schema::replicate_drop_table::unlink_old_copies;
+use crate::task::schema::retained_tables;
 use crate::task::schema::saved_access::replicate_restrictions;
 use crate::task::verify::schema_check;
 
@@ -70,6 +71,7 @@ impl CdcTask<'_> {
             Some(seen) => seen,
             None => self.inspect_source().await?,
         };
+        let reused = Box::pin(retained_tables::find_changed(ctx, &seen.tables, cuts_over)).await?;
         let mut interval = *crate::timers::SCHEMA_POLL;
         if ctx.job.spec.reverse.is_some() {
             interval = interval.min(REVERSE_POLL_MIN.max(started.elapsed() * POLL_DURATION_FACTOR));
@@ -87,7 +89,7 @@ impl CdcTask<'_> {
         if ctx.job.spec.since().is_some() {
             self.backup.source_tables = Some(seen.tables.clone());
         }
-        let new = self.new_tables(buffer, seen.tables, &renamed)?;
+        let new = &self.new_tables(buffer, seen.tables, &renamed)? | &reused;
         if self.strict() {
             buffer.table_editor().record_new_tables(new).await?;
         }

@@ -1,0 +1,79 @@
+//! Lists what only the new side of a switch has, and reverse replication must therefore exclude.
+
+use std::collections::BTreeSet;
+
+use common::cutover::block_scope::table_on_side;
+use common::cutover::translated_schema::can_translate_schema;
+use common::cutover::{CutoverTask, reverse_replication_plan};
+use common::plan::naming;
+use common::schema::TableSchema;
+use common::spec::group::database_schemas;
+use connector_base::Result;
+
+use super::endpoint::CutoverEndpoint;
+use super::prechecks;
+use crate::runtime::work_unit_context::TaskContext;
+use crate::task::schema::retained_tables;
+
+/// Returns the entries of `InstalledBlocks::unrelated_tables`.
+pub(super) async fn list(
+    ctx: &TaskContext,
+    step: &CutoverTask,
+    old: &CutoverEndpoint,
+    new: &CutoverEndpoint,
+) -> Result<Vec<String>> {
+    let (spec, plan) = (&ctx.job.spec, ctx.plan()?);
+    let databases = unrelated_databases(ctx, old, new).await?;
+    let mut unrelated_tables = Vec::from_iter(
+        databases
+            .iter()
+            .map(|it| database_schemas::unrelated_entry(it)),
+    );
+    if reverse_replication_plan::can_mirror_schema(spec, plan) || can_translate_schema(spec, plan) {
+        let (from, to) = (plan.source.engine, plan.target.engine);
+        let mut tables =
+            naming::selectable_tables(new.connector.source_tables(spec).await?, from, to);
+        tables.retain(|it| it.schema.iter().all(|name| !databases.contains(name)));
+        let mut chosen = spec.choose(if step.to.is_source() { from } else { to }, &tables);
+        for name in new.work.tables.iter().map(TableSchema::full_name) {
+            chosen.remove(&name);
+        }
+        let dropped = step
+            .dropped
+            .iter()
+            .filter_map(|no| plan.tables.get(no.0 as usize));
+        let dropped = BTreeSet::from_iter(dropped.map(|it| table_on_side(it, step.to).full_name()));
+        let retained = &dropped & &chosen;
+        if prechecks::needs_reverse(ctx, step) {
+            for table in tables
+                .iter()
+                .filter(|it| retained.contains(&it.full_name()))
+            {
+                let recorded = retained_tables::record(&*new.connector, table).await?;
+                unrelated_tables.extend(recorded.map(|it| it.to_entry()));
+            }
+        }
+        unrelated_tables.extend(chosen);
+    }
+    if prechecks::needs_reverse(ctx, step) {
+        for column in prechecks::find_target_only_columns(old, new).await? {
+            unrelated_tables.push(column.to_entry());
+        }
+    }
+    Ok(unrelated_tables)
+}
+
+/// If databases are the job's schemas, returns those that only the new side has.
+async fn unrelated_databases(
+    ctx: &TaskContext,
+    old: &CutoverEndpoint,
+    new: &CutoverEndpoint,
+) -> Result<Vec<String>> {
+    let Some(selection) = ctx.job.spec.source.databases() else {
+        return Ok(Vec::new());
+    };
+    let mut names = new.connector.database_server()?.list_databases().await?;
+    let moved = old.connector.database_server()?.list_databases().await?;
+    names.retain(|name| selection.selects(name) && !moved.contains(name));
+    Ok(names)
+}

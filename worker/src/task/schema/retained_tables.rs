@@ -1,0 +1,61 @@
+//! Records the state of [retained tables](common::cutover::retained_tables), and finds those that
+//! applications have changed since.
+
+use std::collections::BTreeSet;
+
+use common::base::error_code::ErrorClass;
+use common::cutover::retained_tables::RetainedTable;
+use common::schema::TableSchema;
+use connector_base::{Connector, ReadRequest, Result};
+
+use crate::preflight::group::merge::digest_first_rows;
+use crate::runtime::work_unit_context::TaskContext;
+
+/// A periodic poll reads about this many rows of a table at most. A switch reads all.
+const POLLED_ROWS_MAX: u64 = 10_000;
+
+/// Returns `None` if the account cannot read the table. A switch then warns about it.
+async fn read(
+    database: &dyn Connector,
+    table: &TableSchema,
+    rows_max: u64,
+) -> Result<Option<RetainedTable>> {
+    let digest = digest_first_rows(database, ReadRequest::all_rows(table), table, rows_max);
+    match Box::pin(digest).await {
+        Err(error) if error.class == ErrorClass::Permanent => Ok(None),
+        rows => Ok(Some(RetainedTable::new(table, rows?))),
+    }
+}
+
+pub async fn record(
+    database: &dyn Connector,
+    table: &TableSchema,
+) -> Result<Option<RetainedTable>> {
+    read(database, table, u64::MAX).await
+}
+
+/// Returns the names of the job's retained tables that have changed, among the source's `tables`. Unless
+/// it `reads_all`, it misses changed rows in a table that was and is large.
+pub async fn find_changed(
+    ctx: &TaskContext,
+    tables: &[TableSchema],
+    reads_all: bool,
+) -> Result<BTreeSet<String>> {
+    let rows_max = if reads_all { u64::MAX } else { POLLED_ROWS_MAX };
+    let mut changed = BTreeSet::new();
+    for before in &ctx.job.extension.retained_tables {
+        let Some(table) = tables.iter().find(|it| it.full_name() == before.name) else {
+            continue;
+        };
+        let Some(mut now) = read(&*ctx.source()?, table, rows_max).await? else {
+            continue;
+        };
+        if now.rows.rows.min(before.rows.rows) > rows_max {
+            now.rows = before.rows;
+        }
+        if now != *before {
+            changed.insert(now.name);
+        }
+    }
+    Ok(changed)
+}
