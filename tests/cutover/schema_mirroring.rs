@@ -298,8 +298,8 @@ async fn assert_retained_tables_are_replicated_once_changed(engines: [Engine; 2]
     let values = Vec::from_iter((1..30_000).map(|id| format!("({id})"))).join(",");
     let fill = format!("INSERT INTO large VALUES {values}");
     source.exec(&[fill]).await;
-    let options = ["--drift", "apply"];
-    let fixture = CutoverFixture::start(dir, &source.url, &target.url, "", &options).await;
+    let urls = (source.url.as_str(), target.url.as_str());
+    let fixture = CutoverFixture::start_with(dir, urls, "", &[], &["--drift=apply"]).await;
     let until_true = async |database: &Database, sql: &str| {
         let holds = || async { (database.query_bool(sql).await == Ok(true)).then_some(()) };
         until(sql, short_wait(), holds).await;
@@ -331,17 +331,13 @@ async fn assert_retained_tables_are_replicated_once_changed(engines: [Engine; 2]
     // Only a switch reads enough of a large table to find this row.
     source.exec(&["INSERT INTO large VALUES (30000)"]).await;
     until("the second cutover", short_wait(), || async {
-        (fixture.run(&["cutover", "--wait"]).await.code == 0).then_some(())
+        (fixture.run(&["cutover", "--yes", "--wait"]).await.code == 0).then_some(())
     })
     .await;
     let has_all_rows = target.query_bool("SELECT count(*) = 30001 FROM large");
     assert_eq!(has_all_rows.await, Ok(true));
-    assert!(
-        target
-            .query_bool("SELECT id = 0 FROM unused")
-            .await
-            .is_err()
-    );
+    let unused = target.query_bool("SELECT id = 0 FROM unused").await;
+    assert!(unused.is_err(), "{unused:?}");
     target.exec(&["INSERT INTO recreated VALUES (1)"]).await;
     until_true(source, "SELECT sum(id) = 8 FROM recreated").await;
     let dir = fixture.complete().await;
@@ -351,13 +347,14 @@ async fn assert_retained_tables_are_replicated_once_changed(engines: [Engine; 2]
 
 #[tokio::test(flavor = "multi_thread")]
 async fn retained_tables_are_replicated_once_changed_on_postgres() {
-    assert_retained_tables_are_replicated_once_changed([Engine::PostgresHeld; 2]).await;
+    let engines = [Engine::PostgresHeld; 2];
+    Box::pin(assert_retained_tables_are_replicated_once_changed(engines)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn retained_tables_are_replicated_once_changed_between_engines() {
-    assert_retained_tables_are_replicated_once_changed([Engine::Mariadb, Engine::PostgresHeld])
-        .await;
+    let engines = [Engine::Mariadb, Engine::PostgresHeld];
+    Box::pin(assert_retained_tables_are_replicated_once_changed(engines)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
