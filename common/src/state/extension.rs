@@ -150,7 +150,7 @@ impl State {
                     .then(|| main.uid.clone())
             }),
             sync: job.sync_context(),
-            retained_tables: job.retained_tables.clone(),
+            retained_tables: job.alterations.retained_tables.clone(),
             suspended_tables: job.skipped_tables().collect(),
             protected_partitions: job.protected_partitions(),
             rewrite_stage: job.rewrite_stage(),

@@ -125,7 +125,7 @@ impl State {
             .extend(unrelated.iter().map(|name| exact_pattern(name)));
         let mut stream = Job::new(child_job_uid(&job.uid, number), spec, now);
         stream.extension.group = job.group().cloned();
-        stream.retained_tables = retained;
+        stream.alterations.retained_tables = retained;
         stream.waits = true;
         stream.begin_phase();
         self.next_job = number;
@@ -230,10 +230,8 @@ impl State {
 impl Job {
     /// Stops excluding the retained tables that CDC reports as new, because they have changed.
     pub(crate) fn select_changed_retained_tables(&mut self, new_tables: &BTreeSet<String>) {
-        for table in self
-            .retained_tables
-            .extract_if(.., |it| new_tables.contains(&it.name))
-        {
+        let retained = &mut self.alterations.retained_tables;
+        for table in retained.extract_if(.., |it| new_tables.contains(&it.name)) {
             let pattern = exact_pattern(&table.name);
             self.spec.exclude.retain(|it| *it != pattern);
             self.revision += 1;

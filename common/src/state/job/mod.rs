@@ -225,9 +225,6 @@ pub struct Job {
     /// Foreign keys that only the target had, and that a reload dropped.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) dropped_foreign_keys: Vec<String>,
-    /// The tables that reverse replication excludes until they change.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) retained_tables: Vec<crate::cutover::retained_tables::RetainedTable>,
     /// The omissions that were found after planning, by the task that found them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) late_items: BTreeMap<String, Vec<Item>>,
@@ -444,7 +441,6 @@ impl Job {
             noted: BTreeMap::new(),
             servers: None,
             dropped_foreign_keys: Vec::new(),
-            retained_tables: Vec::new(),
             late_items: BTreeMap::new(),
             dropped: BTreeSet::new(),
             unmoved: BTreeSet::new(),

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::base::id::TableNo;
+use crate::cutover::retained_tables::RetainedTable;
 
 /// How often a job has brought one of its tables up to date in each way.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,6 +48,9 @@ pub(crate) struct Alterations {
     pub failed_definitions: u64,
     /// Whether a new table has vanished since the last reload began, which explains its failure.
     pub has_vanished_table: bool,
+    /// The dropped tables whose copies reverse replication excludes until they change.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub retained_tables: Vec<RetainedTable>,
 }
 
 impl Alterations {
