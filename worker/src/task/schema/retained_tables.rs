@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use common::base::error_code::ErrorClass;
 use common::cutover::retained_tables::RetainedTable;
-use common::schema::TableSchema;
+use common::schema::{TableSchema, table_hierarchy};
 use connector_base::{Connector, ReadRequest, Result};
 
 use crate::preflight::group::merge::digest_first_rows;
@@ -57,5 +57,16 @@ pub async fn find_changed(
             changed.insert(now.name);
         }
     }
-    Ok(changed)
+    if changed.is_empty() {
+        return Ok(changed);
+    }
+    // A partitioned table is complete only with all of its table partitions.
+    let parents = table_hierarchy::partition_parent_names(ctx.plan()?.source.engine, tables);
+    let root_of = |name: &String| {
+        std::iter::successors(Some(name.clone()), |it| parents.get(it).cloned()).last()
+    };
+    let roots = BTreeSet::from_iter(changed.iter().map(root_of));
+    let retained = ctx.job.extension.retained_tables.iter();
+    let names = retained.map(|it| it.name.clone());
+    Ok(names.filter(|it| roots.contains(&root_of(it))).collect())
 }
