@@ -102,10 +102,14 @@ impl Run<'_> {
             let waits =
                 started.elapsed() < HANG_TIMEOUT && parse_remedies(&output.stderr).is_empty();
             let may_lag = self.is_idle_after_failover() && started.elapsed() < IDLE_DETECTION_MAX;
+            // The switch may be the first to notice that a retained table has changed.
+            let has_found_table = self.has_ddl_after_switch
+                && output.stderr.contains("since the cutover began")
+                && started.elapsed() < HANG_TIMEOUT;
             match output.code {
                 0 => return Ok(true),
                 EXIT_WRONG_STATE if waits => pause(POLL_INTERVAL).await,
-                EXIT_NOT_SWITCHED if may_lag => pause(POLL_INTERVAL).await,
+                EXIT_NOT_SWITCHED if may_lag || has_found_table => pause(POLL_INTERVAL).await,
                 _ => self.job.recover(&output, self.sites.databases()).await?,
             }
             Box::pin(self.wait_for_replication()).await?;
