@@ -4,6 +4,7 @@
 mod dataset;
 mod during_cdc;
 mod interrupted;
+mod translated_indexes;
 pub mod safeguards;
 
 use test_support::processes::sterna_command::{CommandOutput, Sterna};

@@ -271,7 +271,10 @@ async fn existing_relations(
 async fn run_create_task(ddl: &mut DdlSession, work: &mut DdlRequest) -> Result<()> {
     let schemas = schema_order::early_schemas(&work.tables, &mut work.objects, &ddl.schema);
     let work = &*work;
-    ensure_indexes_supported(ddl, &work.tables)?;
+    // Other plans have either translated indexes, or those that the target already has.
+    if ddl.same_engine && work.spec.purpose.is_migration() {
+        ensure_indexes_supported(ddl, &work.tables)?;
+    }
     create_objects::ensure_no_conflicts(&mut ddl.session, &work.spec, &work.objects).await?;
     let sql = "SELECT nspname::text FROM pg_catalog.pg_namespace";
     let existing = BTreeSet::from_iter(query_first_column(&mut ddl.session, sql).await?);
