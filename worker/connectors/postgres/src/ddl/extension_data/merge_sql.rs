@@ -208,6 +208,23 @@ impl StagedTable {
         format!("{block} {insert} {verify}")
     }
 
+    /// Returns the PL/pgSQL that advances the sequences of the table's columns past its rows. Some
+    /// extensions, such as postgis_topology 3.3, register a table but not its sequence.
+    pub fn owned_sequences_block(&self) -> String {
+        let relation = quote_literal(&self.config.relation);
+        format!(
+            "DECLARE owned record; BEGIN FOR owned IN SELECT a.attname, q.seqrelid::regclass AS id FROM \
+             pg_attribute a JOIN pg_depend d ON d.classid = 'pg_class'::regclass AND d.refclassid = d.classid \
+             AND d.refobjid = a.attrelid AND d.refobjsubid = a.attnum JOIN pg_sequence q ON q.seqrelid = \
+             d.objid WHERE a.attrelid = {relation}::regclass AND a.atttypid = ANY ('{{int2,int4,int8}}'::regtype[]) \
+             AND q.seqincrement > 0 AND NOT EXISTS (SELECT FROM pg_extension WHERE q.seqrelid = ANY (extconfig)) \
+             AND has_table_privilege(q.seqrelid, 'SELECT') AND has_table_privilege(q.seqrelid, 'UPDATE') LOOP \
+             EXECUTE format('SELECT setval($1, t.id) FROM (SELECT max(%I) AS id FROM %s) t, %s s WHERE \
+             (t.id, true) > (s.last_value, s.is_called)', owned.attname, {relation}, owned.id) USING owned.id; \
+             END LOOP; END;"
+        )
+    }
+
     /// A sequence only moves forward, because it also numbers the target's own rows.
     fn sequence_block(&self, is_trial: bool) -> String {
         let (relation, stage) = (&self.config.relation, &self.stage);

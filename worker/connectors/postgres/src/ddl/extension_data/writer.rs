@@ -113,6 +113,10 @@ impl ExtensionWriter for Writer {
         let staged = std::mem::take(&mut self.staged);
         let mut blocks = Vec::from_iter(staged.iter().rev().map(StagedTable::delete_block));
         blocks.extend(staged.iter().map(|table| table.write_block(self.is_trial)));
+        // A rollback does not undo `setval`.
+        if !self.is_trial {
+            blocks.extend(staged.iter().map(StagedTable::owned_sequences_block));
+        }
         let sql = format!(
             "SET CONSTRAINTS ALL DEFERRED; DO {}; SET CONSTRAINTS ALL IMMEDIATE; {KEEP}; SHOW sterna.changed",
             quote_literal(&format!("BEGIN {} END", blocks.join("\n")))
