@@ -366,3 +366,22 @@ async fn an_object_that_the_target_rejects_can_be_excluded_on_resume() {
     assert!(refused.stderr.contains("ST1011"), "{refused}");
     copy(&["-x", "materialized view *"]).ok().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn advice_to_recreate_dependent_tables_names_no_others() {
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
+    let dir = TestDir::new();
+    let source = lab.database(Kind::Postgres, "src").await;
+    let target = lab.database(Kind::Postgres, "tgt").await;
+    let tables =
+        "CREATE TABLE parent (id int PRIMARY KEY); CREATE TABLE payment (id int PRIMARY KEY);
+        CREATE TABLE child (id int PRIMARY KEY REFERENCES parent)";
+    source.exec(&[tables]).await;
+    let publication = "CREATE PUBLICATION feed FOR TABLE parent, payment";
+    target.exec(&[tables, publication]).await;
+    let refused = Sterna::new(dir.path(), &["clone", &source.url, &target.url])
+        .args(&["-t", "parent", "--target-mode", "recreate"])
+        .run()
+        .await;
+    assert!(refused.stderr.contains("-t '{child,parent}'"), "{refused}");
+}

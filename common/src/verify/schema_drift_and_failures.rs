@@ -336,8 +336,9 @@ pub fn recopy_remedy(tables: &str, spec: &JobSpec, followed: bool) -> String {
     }
     let tables = shell_quoted(&tables);
     let urls = url_arguments(spec);
+    let grants = if spec.grants { " --grants" } else { "" };
     format!(
-        "sterna clone {urls} -t {tables} --target-mode recreate: copies only these tables again"
+        "sterna clone {urls} -t {tables}{grants} --target-mode recreate: copies only these tables again"
     )
 }
 
@@ -354,9 +355,9 @@ fn recopy_and_verify_remedy(tables: &str, spec: &JobSpec, followed: bool) -> Rem
 }
 
 /// Returns the source and target URLs as shell arguments, or a placeholder for the job file if the
-/// URLs alone would select the rows of other tenants too.
+/// URLs alone would ignore its rules, and copy unmasked values or the rows of other tenants.
 fn url_arguments(spec: &JobSpec) -> String {
-    if spec.has_filters() {
+    if !spec.rules.is_empty() {
         return "-f JOB_FILE".to_owned();
     }
     let [source, target] = [&spec.source, &spec.target].map(|end| shell_word(&end.url));

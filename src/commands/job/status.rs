@@ -301,7 +301,8 @@ fn next_step_hint(status: &JobStatus, states: &JobStatusExtension) -> Option<Str
         _ if status.follow.iter().any(|it| it.running_resync().is_some()) => {
             Some(format!("sterna events -j {job} -f"))
         }
-        Phase::Following => Some(format!(
+        // Reloads and reverse replication are not switched themselves.
+        Phase::Following if !switched.contains('/') => Some(format!(
             "sterna cutover -j {switched} --dry-run   or   sterna complete -j {switched}"
         )),
         Phase::CutOver => Some(format!("sterna cutover status -j {job}")),

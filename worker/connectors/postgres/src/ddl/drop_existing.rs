@@ -24,9 +24,9 @@ use crate::connection::session::PgSession;
 /// rule to the view.
 const TO_OWNER: &str = "d.deptype = 'i'";
 /// `pg_depend` condition that leads from an object to its tables, such as from a constraint to its
-/// table or from a view to the tables that it reads.
-const TO_TABLES: &str = "(d.deptype IN ('i', 'a') OR d.classid = 'pg_rewrite'::regclass AND d.refclassid = \
-                      'pg_class'::regclass)";
+/// table or from a view to the tables that it reads. A publication does not connect its tables.
+const TO_TABLES: &str = "(d.deptype IN ('i', 'a') AND d.classid <> 'pg_publication_rel'::regclass OR \
+    d.classid = 'pg_rewrite'::regclass AND d.refclassid = 'pg_class'::regclass)";
 
 /// Condition that the view `g` reads, at any depth, a table that is not dropped.
 const READS_OTHER_TABLES: &str = "EXISTS (WITH RECURSIVE below(id) AS (SELECT g.id UNION SELECT d.refobjid FROM below b \
