@@ -128,6 +128,64 @@ async fn mysql_conversions_are_replicated_in_both_directions() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn stored_forms_survive_schema_changes_after_a_cutover() {
+    let source = "CREATE TABLE t (id int PRIMARY KEY, seen bigint, grace bigint);
+        INSERT INTO t VALUES (1, 0, 0)";
+    let target = "CREATE TABLE t (id int PRIMARY KEY, seen timestamptz, grace interval)";
+    let job = Migration::new((Mariadb, source), (Postgres, target)).await;
+    let options = [&TRUNCATE[..], &["--drift=apply"]].concat();
+    let live = job.follow(UNITS, &options).await;
+    live.switch("cutover").await;
+    job.target
+        .exec(&[
+            "ALTER TABLE t ADD COLUMN slug varchar(40)",
+            "UPDATE t SET seen = to_timestamp(7), grace = '1 s', slug = 'a'",
+        ])
+        .await;
+    let is_replicated = "seen = 7000 AND grace = 1000000 AND slug = 'a' FROM t";
+    until_true(&job.source, is_replicated).await;
+    job.target
+        .exec(&[
+            "ALTER TABLE t RENAME COLUMN grace TO timeout",
+            "UPDATE t SET timeout = '2 s'",
+        ])
+        .await;
+    until_true(&job.source, "timeout = 2000000 FROM t").await;
+    live.until_ready("reverse").await;
+    live.switch("reverse").await;
+    job.source
+        .exec(&["UPDATE t SET seen = 9000, timeout = 3000000"])
+        .await;
+    let is_replicated = "seen = to_timestamp(9) AND timeout = '3 s' FROM t";
+    until_true(&job.target, is_replicated).await;
+    live.complete().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failback_names_added_columns_with_another_notation() {
+    let source = "CREATE TABLE t (id int PRIMARY KEY, code char(32));
+        INSERT INTO t VALUES (1, REPEAT('a', 32))";
+    let target = "CREATE TABLE t (id int PRIMARY KEY, code uuid)";
+    let job = Migration::new((Mariadb, source), (Postgres, target)).await;
+    let options = [&TRUNCATE[..], &["--drift=apply"]].concat();
+    let live = job.follow("", &options).await;
+    live.switch("cutover").await;
+    job.target
+        .exec(&[
+            "ALTER TABLE t ADD COLUMN token uuid, ADD COLUMN grace interval",
+            "UPDATE t SET token = code, grace = '1 hour'",
+        ])
+        .await;
+    until_true(&job.source, "token IS NOT NULL FROM t").await;
+    live.until_ready("reverse").await;
+    let output = live.run(&["reverse", "--dry-run"]).await;
+    for expected in ["column-notation", "t.token", "t.grace"] {
+        assert!(output.stdout.contains(expected), "{output}");
+    }
+    live.complete().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn sqlite_conversions_are_reversed_after_a_cutover() {
     let source = "PRAGMA journal_mode = WAL;
         CREATE TABLE t (id BLOB NOT NULL PRIMARY KEY, seen DATETIME, grace INT, took DATETIME);

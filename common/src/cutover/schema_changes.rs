@@ -9,10 +9,12 @@ use crate::base::error_code::{Code, Failure};
 use crate::base::id::TableNo;
 use crate::cdc::{DriftMode, refresh_planned_objects};
 use crate::plan::definition_policy::DefinitionPolicy;
+use crate::plan::mapping::is_duration;
 use crate::plan::preflight_result::{Check, CheckScope};
 use crate::plan::{Plan, TablePlan, objects};
-use crate::schema::SchemaObject;
+use crate::schema::{CanonicalType, Column, SchemaObject};
 use crate::spec::job::{JobSpec, TargetMode};
+use crate::transform::uuid_format::UuidFormat;
 use crate::verify::{SchemaDifference, schema_drift_and_failures};
 
 const CHECK_NAME: &str = "definitions";
@@ -178,6 +180,53 @@ pub fn check_reverse_ddl(plan: &Plan, spec: &JobSpec) -> Option<Check> {
     let check = Check::warning("way-back-ddl", CheckScope::Both, Code::CheckFound, found)
         .means("changing their columns interrupts reverse replication and prevents a failback");
     Some(check.fix("-- postpone such changes until the job is complete"))
+}
+
+/// Warns about the columns of the `altered` or added tables of reverse replication whose mapped type
+/// may not be the application's: intervals as text, and UUIDs unlike the job's compact ones.
+pub fn check_mapped_notations(plan: &Plan, altered: &[&TablePlan]) -> Option<Check> {
+    let is_compact_uuid = |table: &TablePlan, column: &Column| {
+        column.canonical == CanonicalType::Uuid
+            && table.target_column(&column.name).is_some_and(|stored| {
+                UuidFormat::new(column, stored) == Some(UuidFormat::Bare)
+                    || matches!(stored.canonical, CanonicalType::Bytes { .. })
+            })
+    };
+    let has_compact_uuids = plan.tables.iter().any(|table| {
+        let mut columns = table.source.columns.iter();
+        columns.any(|column| is_compact_uuid(table, column))
+    });
+    let mut names = Vec::new();
+    for &table in altered {
+        for column in &table.source.columns {
+            let Some(stored) = table.target_column(&column.name) else {
+                continue;
+            };
+            let may_differ = if column.canonical == CanonicalType::Uuid {
+                has_compact_uuids && !is_compact_uuid(table, column)
+            } else {
+                is_duration(plan.source.engine, column)
+                    && !is_duration(plan.target.engine, stored)
+                    && matches!(stored.canonical, CanonicalType::Text { .. })
+            };
+            if may_differ {
+                let (name, native) = (table.target.full_name(), &stored.native_type);
+                names.push(format!("{name}.{} ({native})", stored.name));
+            }
+        }
+    }
+    let found = format!(
+        "the new side stores intervals as text, or UUIDs unlike its other ones, in {}",
+        abbreviate_list(&names)?
+    );
+    let check = Check::warning("column-notation", CheckScope::Both, Code::CheckFound, found).means(
+        "an application that expects UUIDs without hyphens finds no rows, and a number that it \
+         writes for an interval is replicated as seconds",
+    );
+    Some(check.fix(
+        "-- if the application expects another notation, switch with --no-reverse and convert \
+         these columns before it uses them",
+    ))
 }
 
 /// Rewords the check of a replication job, whose source may be the user's target.

@@ -7,8 +7,8 @@ use super::reverse_replication_plan::column_pairs;
 use crate::plan::data_loss::{ColumnVerdict, Fidelity, Loss, PossibleLoss};
 use crate::plan::objects::is_other_product;
 use crate::plan::{Plan, TablePlan};
-use crate::row::conversion::Converter;
-use crate::schema::{Column, EndpointFacts, TableSchema};
+use crate::row::conversion::{Conversion, Converter};
+use crate::schema::{Column, EndpointFacts, StoredForm, TableSchema};
 use crate::spec::job::{DriftMode, JobSpec};
 use crate::spec::transform_rules::{ColumnRule, TableRule};
 
@@ -69,7 +69,9 @@ pub(crate) fn as_planned_forward(
             },
             unlike: false,
             encoding: None,
-            conversion: None,
+            conversion: count_conversion(table, (source, target))
+                .filter(|_| active == Side::Target)
+                .map(Converter::pack),
         });
         let requested = requested_conversion(table, active, (source, target));
         if requested.is_some() || verdict.converter().is_some_and(|it| it.clause().is_some()) {
@@ -94,6 +96,26 @@ fn requested_conversion(
     match active {
         Side::Source => converter(target),
         Side::Target => converter(source)?.inverse(&target.canonical),
+    }
+}
+
+/// Returns the `stored_as` of a column of reverse replication, whose rule follows it through renames.
+/// Only a database file needs a cast as well, and renames are not replicated to it.
+fn carried_form(table: &TablePlan, column: &str) -> Option<StoredForm> {
+    let rule = table.rule.as_ref()?.of(column)?;
+    rule.stored_as.filter(|_| rule.cast_type().is_none())
+}
+
+/// Returns the forward conversion of a column that reverse replication converts to numbers.
+fn count_conversion(table: &TablePlan, (source, target): (&Column, &Column)) -> Option<Converter> {
+    let unit_ns = carried_form(table, &target.name)?.unit_ns()?;
+    let verdict = table.columns.iter().find(|it| it.column == source.name)?;
+    match verdict.converter()? {
+        Converter::Standard(Conversion::DurationToNumber { .. }) => {
+            let conversion = Conversion::NumberToDuration { unit_ns };
+            Some(Converter::Standard(conversion))
+        }
+        other => other.inverse(&target.canonical),
     }
 }
 
@@ -148,13 +170,15 @@ fn invert(table: &TablePlan, known: Option<&TablePlan>) -> TablePlan {
             .unwrap_or(column)
             .clone();
         original.generated.clone_from(&column.generated);
-        original.stored_as = earlier.and_then(|it| it.stored_as);
+        let carried = carried_form(table, &column.name);
+        original.stored_as = earlier.and_then(|it| it.stored_as).or(carried);
         let options = known.and_then(|it| it.rule.as_ref()?.of(&original.name));
         let rename = (original.name != column.name).then(|| column.name.clone());
-        if options.is_some() || rename.is_some() {
+        if options.is_some() || rename.is_some() || carried.is_some() {
             rule.columns.push(ColumnRule {
                 column: original.name.clone(),
                 rename,
+                stored_as: options.and_then(|it| it.stored_as).or(carried),
                 ..options.cloned().unwrap_or_default()
             });
         }

@@ -31,6 +31,7 @@ async fn a_number_becomes_an_interval_only_if_the_cast_is_accepted() {
         refused.code != 0 && refused.stderr.contains(loss),
         "{refused}"
     );
+    assert!(refused.stderr.contains("`stored_as`"), "{refused}");
     assert_eq!(query_strings(&target, select).await, ["1 day"]);
 
     clone().args(&["--accept", loss]).ok().await;

@@ -76,7 +76,7 @@ impl TablePair<'_> {
             if let Some(at) = lossy {
                 allowed[at] |=
                     spec.reverse.is_some() && restores_original_type(context, source, target);
-                report_lossy_cast(&names[0], (source, target), allowed[at], spec, mapping);
+                self.report_lossy_cast(&names[0], (source, target), allowed[at], mapping);
             }
             let expression = origin.expression(&source.name);
             verdicts.push(ColumnVerdict {
@@ -207,39 +207,51 @@ impl TablePair<'_> {
             (!self.context.from.facts().takes_any_value).then_some(why)
         }
     }
-}
 
-/// Records the error or note for a cast that may change values. `shown` is the column's qualified
-/// name.
-fn report_lossy_cast(
-    shown: &str,
-    (source, target): (&Column, &Column),
-    accepted: bool,
-    spec: &JobSpec,
-    mapping: &mut MappingDiagnostics,
-) {
-    let types = format!("({} to {})", source.native_type, target.native_type);
-    if spec.target.is_archive() {
-        let why = "this cast must be performed by a database server, but the target is an archive";
-        mapping.types.push(format!("{shown} {types}: {why}"));
-        mapping
-            .fixes
-            .insert("specify the cast when you run `sterna restore` instead".to_owned());
-    } else if !accepted {
-        mapping
-            .losses
-            .push(format!("{shown} {types}: the conversion may change values"));
-        let loss = naming::shell_word(&format!(
-            "{}:{}",
-            Loss::TypeCast,
-            glob_pattern::escape(shown)
-        ));
-        mapping.fixes.insert(format!("--accept {loss}"));
-    } else if !source.canonical.rounds_to(&target.canonical) {
-        mapping.notes.push(format!(
-            "{shown}: its values are not verified, because the target server converts them \
-             {types}"
-        ));
+    /// Records the error or note for a cast that may change values. `shown` is the column's qualified
+    /// name.
+    fn report_lossy_cast(
+        &self,
+        shown: &str,
+        (source, target): (&Column, &Column),
+        accepted: bool,
+        mapping: &mut MappingDiagnostics,
+    ) {
+        let types = format!("({} to {})", source.native_type, target.native_type);
+        if self.spec.target.is_archive() {
+            let why =
+                "this cast must be performed by a database server, but the target is an archive";
+            mapping.types.push(format!("{shown} {types}: {why}"));
+            mapping
+                .fixes
+                .insert("specify the cast when you run `sterna restore` instead".to_owned());
+        } else if !accepted {
+            let loss = naming::shell_word(&format!(
+                "{}:{}",
+                Loss::TypeCast,
+                glob_pattern::escape(shown)
+            ));
+            let (why, fix) = if conversions::lacks_unit(self.context.to, source, target) {
+                let fix = format!(
+                    "state the unit of {shown} with `stored_as` in the job file, which needs a \
+                     new job; --accept {loss} lets the target server guess the unit, and \
+                     prevents failback"
+                );
+                ("the unit of the numbers needs a `stored_as` rule", fix)
+            } else {
+                (
+                    "the conversion may change values",
+                    format!("--accept {loss}"),
+                )
+            };
+            mapping.losses.push(format!("{shown} {types}: {why}"));
+            mapping.fixes.insert(fix);
+        } else if !source.canonical.rounds_to(&target.canonical) {
+            mapping.notes.push(format!(
+                "{shown}: its values are not verified, because the target server converts them \
+                 {types}"
+            ));
+        }
     }
 }
 

@@ -129,7 +129,7 @@ fn local_sides(source: (Engine, &Column), target: (Engine, &Column)) -> Option<(
         return None;
     }
     let is_local = |(engine, column): (Engine, &Column)| match &column.canonical {
-        _ if engine.dialect().values().special_type(column) == Some(SpecialType::Duration) => None,
+        _ if is_duration(engine, column) => None,
         // A dynamically typed engine stores the same text for both types.
         T::Timestamp { .. } => Some(engine.facts().takes_any_value),
         T::DateTime { .. } | T::Date => Some(true),
@@ -185,6 +185,15 @@ fn is_number(canonical: &T) -> bool {
         canonical,
         T::Int { .. } | T::Decimal { .. } | T::Numeric | T::Float32 | T::Float64
     )
+}
+
+pub(crate) fn is_duration(engine: Engine, column: &Column) -> bool {
+    engine.dialect().values().special_type(column) == Some(SpecialType::Duration)
+}
+
+/// Returns whether numbers of an unknown unit would be copied to a duration column.
+pub(super) fn lacks_unit(to: Engine, source: &Column, target: &Column) -> bool {
+    is_number(&source.canonical) && is_duration(to, target)
 }
 
 /// Returns whether an accepted `type-cast` replaces the conversion, because a server accepts more
@@ -262,9 +271,15 @@ pub(super) fn choose_encoding(
 }
 
 /// Returns the type that a column gets on the target if its values are stored in another form and
-/// the job has no cast for it.
-pub(super) fn denoted_type(column: &Column) -> Option<T> {
+/// the job has no cast for it. For a timestamp or duration, the unit describes the target's numbers.
+pub(super) fn denoted_type(engine: Engine, column: &Column) -> Option<T> {
     let form = column.stored_as.filter(|form| form.is_temporal())?;
+    if form.unit_ns().is_some() && (column.canonical.is_dated() || is_duration(engine, column)) {
+        return Some(T::Int {
+            bits: 64,
+            unsigned: false,
+        });
+    }
     // With more digits than the count has, the target would accept values that cannot go back.
     let scale = match column.canonical {
         T::Int { .. } => 0,

@@ -24,7 +24,7 @@ use std::collections::BTreeSet;
 pub(crate) use self::casts::find_source_cast;
 pub use self::casts::{TableOrigin, find_cast, find_origin, find_time_zone};
 pub use self::column_fidelity::refresh_accepted_losses;
-pub(crate) use self::conversions::{choose_converter, converted_default};
+pub(crate) use self::conversions::{choose_converter, converted_default, is_duration};
 pub use self::conversions::{has_unknown_encoding, needs_time_zone};
 pub(crate) use self::existing_tables::find_existing_table;
 use super::data_loss::{ColumnVerdict, LossAcceptance};
@@ -293,6 +293,9 @@ fn map_within_engine(
         if let Some(cast) = find_cast(spec, &origin, column) {
             casts::apply_cast(column, cast, engine, mapping, source);
             changed = true;
+        } else if let Some(native) = stated_type(engine, source, &origin, column) {
+            casts::apply_cast(column, &native, engine, mapping, source);
+            changed = true;
         }
         if encoding.is_some_and(|it| it.is_read_as_latin1)
             && matches!(column.canonical, CanonicalType::Text { .. })
@@ -328,6 +331,24 @@ fn map_within_engine(
         }
     }
     table
+}
+
+/// Returns the native type that a rule's `stored_as` implies within one engine.
+fn stated_type(
+    engine: Engine,
+    table: &TableSchema,
+    origin: &TableOrigin<'_>,
+    column: &Column,
+) -> Option<String> {
+    let stated = origin.column_rule(&column.name)?.stored_as;
+    if stated.is_none() || engine.facts().takes_any_value {
+        return None;
+    }
+    let denoted = Column {
+        canonical: conversions::denoted_type(engine, column)?,
+        ..column.clone()
+    };
+    Some(engine.dialect().column(table, &[], &denoted)?.1)
 }
 
 /// Maps tables to a different engine.
@@ -413,7 +434,7 @@ fn map_columns(
             casts::apply_cast(column, cast, context.to, mapping, source);
             continue;
         }
-        if let Some(denoted) = conversions::denoted_type(column) {
+        if let Some(denoted) = conversions::denoted_type(context.from, column) {
             column.canonical = denoted;
         } else if let CanonicalType::Int { .. } = column.canonical {
             // Use the range that the source can actually store, which may exceed the declared type.

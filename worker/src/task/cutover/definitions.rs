@@ -28,6 +28,7 @@ pub async fn check(ctx: &TaskContext, step: &CutoverTask) -> Result<TaskResult> 
     let mut checks = Box::pin(check_new_side(ctx, step)).await?;
     checks.extend(Box::pin(missing_parents::check(ctx, step.to.end())).await?);
     checks.extend(check_created_tables(ctx, step)?);
+    checks.extend(Box::pin(check_notations(ctx, step)).await?);
     checks.extend(Box::pin(new_databases::check_objects(ctx)).await);
     let mut omitted = Vec::new();
     let listed = if ctx.job.spec.reverse.is_some() {
@@ -81,6 +82,22 @@ fn check_created_tables(ctx: &TaskContext, step: &CutoverTask) -> Result<Option<
     .means("owners and privileges are not translated, so the application may lack access")
     .fix("-- grant the application's account access to these tables and their sequences");
     Ok((!names.is_empty()).then_some(check))
+}
+
+/// Names the columns that reverse replication may have added in another notation than the application's.
+async fn check_notations(ctx: &TaskContext, step: &CutoverTask) -> Result<Option<Check>> {
+    let (plan, spec) = (ctx.plan()?, &ctx.job.spec);
+    if step.to != Side::Source || !spec.translates_schema() {
+        return Ok(None);
+    }
+    let altered = schema_check::load_checkpoint(ctx).await?.altered;
+    let numbers = (0..plan.tables.len() as u32).map(TableNo);
+    let kept = numbers.filter(|no| !step.dropped.contains(no));
+    let tables = Vec::from_iter(kept.filter_map(|no| {
+        let created = plan.has_created(spec, no).then(|| plan.table(no));
+        altered.get(&no).or(created)
+    }));
+    Ok(schema_changes::check_mapped_notations(plan, &tables))
 }
 
 /// Checks for schema changes that the new side lacks, and whether it accepts the objects, owners and
