@@ -117,6 +117,36 @@ async fn resync_restores_lost_definitions() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn sequences_follow_tables_that_exchanged_names_before_a_resync() {
+    let (lab, source, target) = databases(Kind::Postgres).await;
+    source
+        .exec(&[
+            "CREATE TABLE blue (id serial PRIMARY KEY)",
+            "CREATE TABLE green (id serial PRIMARY KEY)",
+        ])
+        .await;
+    lab.follow_until_synced(&source, &target, &["--drift=apply"])
+        .await;
+    source
+        .exec(&[
+            "ALTER TABLE blue RENAME TO former",
+            "ALTER TABLE green RENAME TO blue",
+            "ALTER TABLE former RENAME TO green",
+        ])
+        .await;
+    let args = ["--drift=apply", "--resync", "--complete"];
+    lab.follow(&source, &target, &args).ok().await;
+    assert_all(
+        &target,
+        &[
+            "pg_get_serial_sequence('blue', 'id') = 'public.green_id_seq'",
+            "pg_get_serial_sequence('green', 'id') = 'public.blue_id_seq'",
+        ],
+    )
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn added_table_is_written_in_place() {
     for (mode, rows) in [("require-empty", 1), ("append", 2)] {
         let (lab, source, target) = databases(Kind::Postgres).await;

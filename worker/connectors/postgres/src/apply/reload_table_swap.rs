@@ -41,6 +41,11 @@ const DEPENDENTS_ERROR_PREFIX: &str = "cannot transfer dependent objects to the 
 /// Statements to run after all tables have been moved, in field order.
 #[derive(Default)]
 struct PostSwapStatements {
+    /// Statements that give the sequences of each old table to the new table of the same name.
+    inherited_sequences: Vec<String>,
+    /// Statements that give sequences to their planned columns. They override the former, because a
+    /// name may now denote another table, and precede the owners, which the sequences then follow.
+    planned_sequences: Vec<String>,
     /// Statements that restore the privileges, views and triggers of the old tables.
     dependents: Vec<String>,
     /// Like `dependents`, for objects that the caller recreates if they no longer fit their table.
@@ -186,6 +191,8 @@ async fn run_post_swap_statements(
     statements: &PostSwapStatements,
 ) -> Result<()> {
     let PostSwapStatements {
+        inherited_sequences,
+        planned_sequences,
         dependents,
         optional_dependents,
         routines,
@@ -196,7 +203,9 @@ async fn run_post_swap_statements(
         optional_keys,
         new_table_keys,
     } = statements;
-    run_statements(at, dependents, false).await?;
+    for statements in [inherited_sequences, planned_sequences, dependents] {
+        run_statements(at, statements, false).await?;
+    }
     run_statements(at, optional_dependents, true).await?;
     run_statements(at, routines, false).await?;
     // A view that fits the new table has left the old one by now.
@@ -392,10 +401,8 @@ async fn detach_dependents(
         sql_builder::qualified_table_name(new, &ddl.schema),
         sql_builder::qualified_table_name(table, &ddl.schema),
     );
-    // Attach the sequences before the table's owner is restored, so that they change owner with the
-    // table.
     post_swap
-        .dependents
+        .planned_sequences
         .extend(if sql_builder::uses_native_ddl(&swap.table) {
             sequence_ownership_statements(&swap.table)
         } else {
@@ -616,7 +623,6 @@ async fn plan_dependent_transfer(
         };
         keys.extend(key);
     }
-    // Restore the owner first: a sequence must have the same owner as its table.
     let privileges = query_first_column(&mut ddl.session, &privileges_query(old, name)).await?;
     post_swap.dependents.extend(privileges);
     let objects =
@@ -628,7 +634,7 @@ async fn plan_dependent_transfer(
     for (sql, list) in [
         (
             owned_sequences_query(old, name, new),
-            &mut post_swap.dependents,
+            &mut post_swap.inherited_sequences,
         ),
         (dependent_routines_query(old), &mut post_swap.routines),
         (
@@ -652,11 +658,12 @@ async fn plan_dependent_transfer(
 
 /// Returns the query that generates statements to transfer the sequences owned by the old table's
 /// columns. Each sequence goes to the new column that uses it, even if renamed, or is left unowned
-/// if there is no such column.
+/// if there is no such column. A sequence must have the same owner as its table.
 fn owned_sequences_query(old: &str, name: &str, new: &str) -> String {
     format!(
         "SELECT format('ALTER SEQUENCE %s OWNED BY NONE', d.objid::regclass), (SELECT format('ALTER \
-         SEQUENCE %s OWNED BY %s.%I', d.objid::regclass, {table}, n.attname) FROM pg_attribute n LEFT JOIN \
+         SEQUENCE %1$s OWNER TO CURRENT_USER; ALTER SEQUENCE %1$s OWNED BY %2$s.%3$I', \
+         d.objid::regclass, {table}, n.attname) FROM pg_attribute n LEFT JOIN \
          pg_attrdef f ON f.adrelid = n.attrelid AND f.adnum = n.attnum LEFT JOIN pg_depend x ON x.classid \
          = 'pg_attrdef'::regclass AND x.objid = f.oid AND x.refobjid = d.objid WHERE n.attrelid = \
          to_regclass({new}) AND n.attnum > 0 AND (x.objid IS NOT NULL OR (n.attname = a.attname AND \
