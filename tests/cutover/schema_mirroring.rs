@@ -346,6 +346,43 @@ async fn assert_retained_tables_are_replicated_once_changed(engines: [Engine; 2]
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn objects_that_use_a_retained_table_are_named() {
+    let dir = TestDir::new();
+    let engines = [Engine::PostgresHeld; 2];
+    let pair = DatabasePair::new(engines, &dir).await.expect("available");
+    let (source, target) = (&pair.source, &pair.target);
+    source
+        .exec(&["CREATE TABLE country (id int PRIMARY KEY)"])
+        .await;
+    let urls = (source.url.as_str(), target.url.as_str());
+    let fixture = CutoverFixture::start_with(dir, urls, "", &[], &["--drift=apply"]).await;
+    source
+        .exec(&["DROP TABLE country", "ALTER TABLE bill ADD note int"])
+        .await;
+    until("the new column", short_wait(), || async {
+        let has_column = target.query_bool("SELECT count(note) = 0 FROM bill").await;
+        (has_column == Ok(true)).then_some(())
+    })
+    .await;
+    fixture.until_ready("cutover").await;
+    fixture.switch("cutover").await;
+    target
+        .exec(&[
+            "CREATE VIEW lower_view AS SELECT id FROM country",
+            "CREATE VIEW upper_view AS SELECT id FROM lower_view",
+        ])
+        .await;
+    fixture.until_ready("reverse").await;
+    let dry_run = fixture.run(&["reverse", "--dry-run"]).await.to_string();
+    for expected in ["objects-left-behind", "lower_view", "upper_view"] {
+        assert!(dry_run.contains(expected), "{dry_run}");
+    }
+    let dir = fixture.complete().await;
+    pair.tear_down().await;
+    drop(dir);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn retained_tables_are_replicated_once_changed_on_postgres() {
     let engines = [Engine::PostgresHeld; 2];
     Box::pin(assert_retained_tables_are_replicated_once_changed(engines)).await;

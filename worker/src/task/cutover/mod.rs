@@ -3,6 +3,7 @@
 
 mod continuity;
 mod definitions;
+mod dependent_objects;
 pub(super) mod drain_changes;
 pub(super) mod endpoint;
 pub mod execute_step;

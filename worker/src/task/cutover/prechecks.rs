@@ -19,7 +19,7 @@ use connector_base::shared::preflight::check_result_builders::{check_not_run, fo
 use connector_base::{CheckRequest, CutoverRole, Error, ExternalWrites, Result, Role};
 
 use super::endpoint::{CutoverEndpoint, plan_without_dropped};
-use super::{continuity, hook_checks, probe, shards, unplanned_tables};
+use super::{continuity, dependent_objects, hook_checks, probe, shards, unplanned_tables};
 use crate::preflight::{self, same_database};
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::inspect::source_and_target;
@@ -535,7 +535,9 @@ async fn check_unreplicated_tables(
         step.to.other(),
         step.to
     );
-    vec![warning(Code::CutoverRefused, found).means(impact)]
+    let mut checks = vec![warning(Code::CutoverRefused, found).means(impact)];
+    checks.extend(Box::pin(dependent_objects::check(old, &spec, &new)).await);
+    checks
 }
 
 /// Returns the tables of `end` that the job's patterns select.
