@@ -161,3 +161,34 @@ async fn sqlite_gets_the_notation_of_the_application() {
     job.run(&["verify"]).await.expect_ok();
     job.complete().await;
 }
+
+/// The first table is empty, and the second has the notation that earlier versions wrote.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_continues_the_time_notation_of_existing_sqlite_tables() {
+    let env = TestEnv::new(&[Kind::Sqlite, Kind::Postgres])
+        .await
+        .expect("available");
+    let source = env.database(Kind::Postgres, "src").await;
+    let target = env.database(Kind::Sqlite, "tgt").await;
+    source
+        .script(
+            "CREATE TABLE page (at timestamp PRIMARY KEY, clock time);
+            INSERT INTO page VALUES ('2024-01-01 10:00:00.12345', '10:00:00.5');
+            CREATE TABLE visit (at timestamp PRIMARY KEY);
+            INSERT INTO visit VALUES ('2024-01-01 10:00:00.12')",
+        )
+        .await;
+    target
+        .script(
+            "CREATE TABLE page (at datetime PRIMARY KEY, clock time);
+            CREATE TABLE visit (at datetime PRIMARY KEY);
+            INSERT INTO visit VALUES ('2023-01-01 10:00:00.123'), ('2023-01-01 10:00:00.12345')",
+        )
+        .await;
+    env.clone(&source, &target, &["--target-mode", "append"])
+        .ok()
+        .await;
+    let row = "SELECT printf('%s %s %s', at, clock, (SELECT max(at) FROM visit)) FROM page";
+    let expected = "2024-01-01 10:00:00.123450 10:00:00.500000 2024-01-01 10:00:00.12";
+    assert_eq!(query_strings(&target, row).await, [expected]);
+}

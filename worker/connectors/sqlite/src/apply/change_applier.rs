@@ -295,8 +295,10 @@ impl TargetApplier for SqliteApplier {
             .iter()
             .all(|other| other.source.name != table.source.name)
         {
-            self.work.tables.push(table.clone());
-            self.table_appliers.push(SqliteTableApplier::new(table));
+            let mut table = table.clone();
+            time_notation::sample(&mut self.session, &mut table).await?;
+            self.table_appliers.push(SqliteTableApplier::new(&table));
+            self.work.tables.push(table);
         }
         Ok(())
     }
@@ -311,7 +313,8 @@ impl TargetApplier for SqliteApplier {
         for (plan, applier) in self.work.tables.iter_mut().zip(&mut self.table_appliers) {
             if let Some(altered) = alteration.new_plan(plan) {
                 plan.clone_from(altered);
-                let before = std::mem::replace(applier, SqliteTableApplier::new(altered));
+                time_notation::sample(&mut self.session, plan).await?;
+                let before = std::mem::replace(applier, SqliteTableApplier::new(plan));
                 applier.scope = before.scope;
             }
         }

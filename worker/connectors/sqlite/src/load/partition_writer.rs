@@ -20,7 +20,7 @@ use connector_base::{Error, RecoveryOutcome, Result, Role, TargetWriter};
 use tokio::time::Instant;
 
 use super::batch_insert::BatchInserter;
-use super::metadata_tables;
+use super::{metadata_tables, time_notation};
 use crate::connection::session::{OpenMode, SqliteSession};
 use crate::error::UNIQUE_VIOLATION;
 
@@ -43,7 +43,7 @@ pub struct SqlitePartitionWriter {
     txn: TxnId,
     unit: String,
     insert: BatchInserter,
-    table: String,
+    table: TablePlan,
     /// The error text that SQLite reports for a violation of the primary key.
     key_violation: String,
     session: Option<SqliteSession>,
@@ -65,7 +65,7 @@ impl SqlitePartitionWriter {
             unit: WorkUnit::Partition(txn.partition).to_string(),
             txn,
             insert: BatchInserter::new(table),
-            table: table.target.name.clone(),
+            table: table.clone(),
             key_violation: key_violation_message(&table.target),
             session: None,
             stage: SqliteWriterState::Idle,
@@ -91,7 +91,7 @@ impl SqlitePartitionWriter {
 
     /// Commits the raised fence and then opens the partition's transaction, so that older epochs
     /// stay fenced even if it rolls back.
-    async fn try_begin(&self, session: &mut SqliteSession) -> Result<RecoveryOutcome> {
+    async fn try_begin(&mut self, session: &mut SqliteSession) -> Result<RecoveryOutcome> {
         let deadline = Instant::now() + Duration::from_millis(limits::BEGIN_DEADLINE_MS);
         for last in [false, true] {
             // An older epoch can only have a transaction that a live process holds open. Wait for
@@ -112,6 +112,8 @@ impl SqlitePartitionWriter {
                 fault_injection::point(Fault::TargetAfterFence).await?;
             }
         }
+        time_notation::sample(session, &mut self.table).await?;
+        self.insert = BatchInserter::new(&self.table);
         Ok(RecoveryOutcome::Absent)
     }
 
@@ -184,7 +186,8 @@ impl TargetWriter for SqlitePartitionWriter {
     async fn begin(&mut self, _decided: Option<Epoch>) -> Result<RecoveryOutcome> {
         self.expect_stage(SqliteWriterState::Idle, "begin")?;
         let mut session = self.open().await?;
-        super::trigger_suppression::suppress_triggers(&mut session, &[&self.table]).await?;
+        let name = &self.table.target.name;
+        super::trigger_suppression::suppress_triggers(&mut session, &[name]).await?;
         let recovered = self.try_begin(&mut session).await;
         match recovered {
             Ok(RecoveryOutcome::Absent) => {
