@@ -27,6 +27,9 @@ async fn check_routines(engine: Engine, dir: TestDir) {
         .await;
     let grants = query_strings(source, "SHOW GRANTS FOR caller").await;
     let fixture = CutoverFixture::start(dir, &source.url, &target.url, "", &[]).await;
+    fixture.until_ready("cutover").await;
+    let dry_run = fixture.run(&["cutover", "--dry-run", "-o", "json"]).await;
+    assert!(dry_run.stdout.contains("\"definers\""), "{dry_run}");
     fixture.switch("cutover").await;
     target
         .exec(&[

@@ -79,6 +79,14 @@ async fn objects_of_other_definers_are_created_without_super() {
         let fix = checked["checks"][0]["fixes"][0].as_str();
         server.exec("copy", &[fix.expect("a statement")]).await;
     }
+    let checked = ["check", &source, &target, "--include-check", "definers"];
+    let checked = Sterna::new(dir.path(), &checked).args(&["-o", "json"]);
+    let checked = checked.run().await;
+    assert_eq!(
+        checked.json()["checks"][0]["verdict"],
+        "warning",
+        "{checked}"
+    );
     clone(&dir, &source, &target).run().await.expect_ok();
     let mut conn = server.connect("copy").await;
     let four: Option<u32> = conn

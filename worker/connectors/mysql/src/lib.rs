@@ -440,6 +440,10 @@ impl TargetConnector for MysqlConnector {
         ddl::create_objects::check_namesakes(&self.host, plan, spec).await
     }
 
+    async fn check_definers(&self, plan: &Plan, spec: &JobSpec) -> Result<Option<Check>> {
+        preflight::check_definers(&self.host, plan, spec).await
+    }
+
     async fn check_replacements(&self, changes: &[SchemaDifference]) -> Result<Option<Check>> {
         ddl::routine_grants::check(&self.host, changes).await
     }

@@ -154,6 +154,7 @@ async fn check_new_side(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Che
         checks.push(migration.rehearse(with_rules, objects.collect()).await);
         if step.is_first {
             checks.extend(target.writable()?.check_namesakes(plan, spec).await?);
+            checks.extend(target.writable()?.check_definers(plan, spec).await?);
         }
     }
     if plan.surveyed && target.writable()?.enforces_access_limits() {

@@ -69,6 +69,11 @@ pub trait TargetConnector: Send + Sync {
         self.define(work).await
     }
 
+    /// Warns if the first cutover would create objects of the plan without their definers.
+    async fn check_definers(&self, _: &Plan, _: &JobSpec) -> Result<Option<Check>> {
+        Ok(None)
+    }
+
     /// Warns if objects that are replaced because of `changes` may lose their definers or grants.
     async fn check_replacements(&self, changes: &[SchemaDifference]) -> Result<Option<Check>> {
         let _ = changes;

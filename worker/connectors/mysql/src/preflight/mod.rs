@@ -16,9 +16,12 @@ mod target;
 pub(crate) mod target_triggers;
 pub(crate) mod trigger_definer;
 
+use common::plan::Plan;
 use common::plan::preflight_result::{Check, CheckScope};
+use common::schema::ObjectStage;
+use common::spec::job::JobSpec;
 use connector_base::shared::preflight::check_result_builders::check_not_run;
-use connector_base::{CheckRequest, Role};
+use connector_base::{CheckRequest, Result, Role};
 
 pub use self::check_context::PROBE_NAME;
 use self::check_context::{MysqlCheckContext, open_check_session};
@@ -61,4 +64,31 @@ pub async fn run_checks(host: &MysqlHost, request: &CheckRequest) -> Vec<Check> 
         }
     }
     checks
+}
+
+/// Implements `TargetConnector::check_definers`.
+pub async fn check_definers(
+    host: &MysqlHost,
+    plan: &Plan,
+    spec: &JobSpec,
+) -> Result<Option<Check>> {
+    let mut objects = plan.objects.clone();
+    objects.retain(|it| it.stage == ObjectStage::AfterData && spec.excluding(it).is_none());
+    if objects.is_empty() {
+        return Ok(None);
+    }
+    let request = CheckRequest {
+        role: Role::Target,
+        spec: spec.clone(),
+        tables: Vec::new(),
+        objects,
+        other: None,
+    };
+    let mut ctx = MysqlCheckContext {
+        host,
+        request: &request,
+        side: CheckScope::Target,
+        session: open_check_session(host, Role::Target).await?,
+    };
+    Box::pin(object_privileges::check_lost_definers(&mut ctx)).await
 }

@@ -223,10 +223,9 @@ async fn check_definers(
         ))
 }
 
-/// Warns about objects that a restore creates without their definers. For a live source, schema
-/// inspection adds a note instead.
+/// Warns about objects that the job will create without their definers.
 pub async fn check_lost_definers(ctx: &mut MysqlCheckContext<'_>) -> Result<Option<Check>> {
-    if !ctx.request.spec.source.is_archive() || ctx.request.objects.is_empty() {
+    if ctx.request.objects.is_empty() {
         return Ok(None);
     }
     let missing = objects_to_create(ctx).await?;
