@@ -89,6 +89,49 @@ async fn incompatibilities_are_reported_early_and_the_rest_is_migrated() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn refused_restore_succeeds_with_a_corrected_function_on_the_target() {
+    let Some(newer) = std::env::var_os("STERNA_TEST_POSTGRES_18") else {
+        return report_skip("STERNA_TEST_POSTGRES_18 is not set");
+    };
+    let old = PgServer::start(&[]);
+    let version = "SELECT current_setting('server_version_num')::int < 170000";
+    if old.sql("postgres", version) != "t" {
+        return report_skip("the tests' own PostgreSQL is 17 or newer");
+    }
+    let new = PgServer::start_with_binaries(newer.as_ref());
+    old.create("shop");
+    new.create("shop");
+    let functions =
+        "CREATE FUNCTION helper(text) RETURNS text LANGUAGE sql IMMUTABLE AS 'SELECT lower($1)';
+        CREATE FUNCTION plain(text) RETURNS text LANGUAGE sql IMMUTABLE AS 'SELECT helper($1)'";
+    let table = "CREATE TABLE item (id int PRIMARY KEY, v text); INSERT INTO item VALUES (1, 'V');
+        CREATE INDEX plainly ON item (plain(v)); CREATE TABLE other (id int PRIMARY KEY)";
+    old.sql("shop", functions);
+    old.sql("shop", table);
+    let (dir, source, target) = (TestDir::new(), old.url("shop"), new.url("shop"));
+    use_superuser(dir.path(), "the test creates functions on the target");
+    let archive = format!("file://{}", dir.path().join("archive").display());
+    let run = async |words: &[&str]| -> CommandOutput {
+        let command = Sterna::new(dir.path(), words);
+        let command = command.env("XDG_STATE_HOME", &dir.file("state"));
+        command.run().await
+    };
+    let created = run(&["backup", "create", &source, &archive]).await;
+    created.expect_ok();
+    let refused = run(&["restore", &archive, &target]).await;
+    assert_eq!(refused.code, 8, "{refused}");
+    assert!(refused.stderr.contains("'function NAME(*)'"), "{refused}");
+    let planned = run(&["plan", &archive, &target, "--ddl", "-x", "item"]).await;
+    assert!(planned.stdout.contains("SELECT helper($1)"), "{planned}");
+    new.sql("shop", functions);
+    new.sql("shop", "ALTER FUNCTION plain SET search_path = public");
+    let restored = run(&["restore", &archive, &target, "-x", "function plain(*)"]).await;
+    restored.expect_ok();
+    let found = new.sql("shop", "SELECT id FROM item WHERE plain(v) = 'v'");
+    assert_eq!(found, "1");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn not_null_no_inherit_is_preserved() {
     let Some(bin) = std::env::var_os("STERNA_TEST_POSTGRES_18") else {
         return report_skip("STERNA_TEST_POSTGRES_18 is not set");

@@ -174,8 +174,7 @@ impl BackupRun<'_> {
                 return Ok(None);
             }
             // A resumed backup has the indexes and defaults of its first run, so another follows it.
-            let earlier = state_dir::submitted_from(self.dir);
-            if earlier.is_some_and(|job| !job.reported && job.spec.since().is_some()) {
+            if self.unreported_incremental().is_some() {
                 self.incremental(None).await?.job.mark_reported();
             }
             self.incremental(None).await.map(Some)
@@ -184,10 +183,7 @@ impl BackupRun<'_> {
         match continued {
             Ok(Some(backup)) => return self.report(backup).await,
             Ok(None) => is_expired = true,
-            Err(Interruption::Failed(failure))
-                if IncrementalBase::is_unusable_after(&failure)
-                    || failure.code == Code::ArchiveDamaged =>
-            {
+            Err(Interruption::Failed(failure)) if self.ends_chain(&failure) => {
                 self.note(&format!("starting a new chain: {}", failure.what));
             }
             Err(interruption) => return Err(interruption),
@@ -206,6 +202,22 @@ impl BackupRun<'_> {
             }
             (outcome, _) => outcome,
         }
+    }
+
+    /// Returns the latest job if it is an incremental backup that failed or was interrupted.
+    fn unreported_incremental(&self) -> Option<JobSpec> {
+        let job = state_dir::submitted_from(self.dir)?;
+        (!job.reported && job.spec.since().is_some()).then_some(job.spec)
+    }
+
+    /// Returns whether the current chain cannot continue after `failure`. An incremental backup that
+    /// cannot be finished ends its chain, because the next one would read the same changes. A failed
+    /// table copy does not, because the next copy reads newer rows.
+    fn ends_chain(&self, failure: &Failure) -> bool {
+        let failed = self.unreported_incremental();
+        failed.is_some_and(|spec| spec.is_lost_backup(failure))
+            || IncrementalBase::is_unusable_after(failure)
+            || failure.code == Code::ArchiveDamaged
     }
 
     /// Backs up a snapshot, because `cause` keeps a running schedule from using the change log for all

@@ -188,3 +188,23 @@ async fn chain_with_a_missing_file_is_replaced() {
     chain.create(HOURLY).ok().await;
     chain.assert_continues().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn chain_that_an_unlogged_cascade_ends_is_replaced() {
+    let tables = [
+        "CREATE TABLE a (id int PRIMARY KEY)",
+        "CREATE TABLE b (id int PRIMARY KEY, a int, FOREIGN KEY (a) REFERENCES a (id) ON UPDATE CASCADE)",
+        "INSERT INTO a VALUES (1)",
+        "INSERT INTO b VALUES (1, 1)",
+    ];
+    let chain = ChainFixture::new(Kind::Mariadb, &tables).await;
+    chain.create(HOURLY).ok().await;
+    chain.source.exec(&["UPDATE a SET id = 7"]).await;
+    let refused = chain.create(&["--since", "latest"]).run().await;
+    assert!(refused.stderr.contains("ST2005"), "{refused}");
+    // A snapshot cannot start a chain.
+    assert!(!refused.stderr.contains("--snapshot"), "{refused}");
+    chain.create(HOURLY).ok().await;
+    chain.source.exec(&["INSERT INTO a VALUES (8)"]).await;
+    chain.assert_continues().await;
+}

@@ -15,6 +15,14 @@ use connector_base::shared::preflight::check_result_builders::{
 use connector_base::{Connector, RejectedDefinition};
 
 const NAME: &str = "definitions";
+const CHANGE_SOURCE: &str =
+    "-- change these definitions on the source so that the target accepts them";
+/// Replaces [`CHANGE_SOURCE`] in a restore. An existing object that differs from the backup's is
+/// refused unless it is excluded.
+const REPLACE_ON_TARGET: &str = "-- a backup cannot be changed: if a function or another object \
+    causes the error, create a corrected version on the target, with the schemas and extensions \
+    that it needs, and exclude the backup's version, as in -x 'function NAME(*)'; `sterna plan \
+    --ddl` with the following exclusions prints the backup's other definitions";
 
 /// Returns whether the DDL must be tested: the job creates tables on a different engine, flavor or
 /// version, or excludes some of the source's `objects`, on which others may depend.
@@ -82,10 +90,11 @@ pub async fn check(target: &dyn Connector, spec: &JobSpec, catalog: &Catalog) ->
         format_name_list(&found),
     );
     let check = check.means(format!("{to} rejects these definitions from {from}"));
-    Some(with_fixes(check, rejection_remedies(&dry_run.refused)))
+    let fixes = rejection_remedies(spec, &dry_run.refused);
+    Some(with_fixes(check, fixes))
 }
 
-fn rejection_remedies(refused: &[RejectedDefinition]) -> Vec<String> {
+fn rejection_remedies(spec: &JobSpec, refused: &[RejectedDefinition]) -> Vec<String> {
     let (mut fixes, mut left_out) = (Vec::new(), Vec::new());
     for one in refused {
         push_unique(
@@ -96,9 +105,12 @@ fn rejection_remedies(refused: &[RejectedDefinition]) -> Vec<String> {
             push_unique(&mut fixes, format!("-- {fix}"));
         }
     }
-    fixes.push(
-        "-- change these definitions on the source so that the target accepts them".to_owned(),
-    );
+    let correction = if spec.source.is_archive() {
+        REPLACE_ON_TARGET
+    } else {
+        CHANGE_SOURCE
+    };
+    fixes.push(correction.to_owned());
     fixes.push(format!(
         "-- or exclude these objects and create them on the target manually: {}",
         left_out.join(" ")

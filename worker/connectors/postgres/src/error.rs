@@ -260,8 +260,8 @@ impl ServerErrorFields<'_> {
         })?;
         Some(format!(
             "ALTER FUNCTION {function} SET search_path = public (list every schema that the \
-             function uses); run this on the source if the job has not started, otherwise on \
-             the target"
+             function uses); run this on the target once the function exists there, or on a \
+             source database before the job starts"
         ))
     }
 

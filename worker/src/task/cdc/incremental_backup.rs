@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use common::base::error_code::ErrorClass;
+use common::base::error_code::{Code, ErrorClass};
 use common::base::id::Millis;
 use common::cdc::{StartPosition, UnreplicatedTables};
 use common::protocol::task::TaskResult;
@@ -69,7 +69,10 @@ pub fn check_incremental_result(
 
 /// Replaces the remedies of a permanent change log error with the advice to take a full backup.
 fn advise_full_backup(ctx: &TaskContext, mut error: Error) -> Error {
-    if IncrementalBase::is_unusable_after(&error.failure) && error.class == ErrorClass::Permanent {
+    // An unlogged cascade is reported as a changed source.
+    let ends_chain = IncrementalBase::is_unusable_after(&error.failure)
+        || error.failure.code == Code::SourceChanged;
+    if ends_chain && error.class == ErrorClass::Permanent {
         error.failure.fixes = vec![ctx.job.spec.full_backup()];
     }
     error
