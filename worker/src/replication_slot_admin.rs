@@ -1,7 +1,10 @@
 //! Lists and drops the replication slots and other CDC resources that jobs left on a source.
-//! Implements `sterna operator slot`, which needs no cluster.
+//! Implements `sterna operator slot` and the upkeep of backup chains, which need no cluster.
+
+use std::collections::BTreeSet;
 
 use common::base::error_code::{Code, Failure};
+use common::base::id::JobUid;
 use common::spec::job::Endpoint;
 use connector_base::shared::connection::secrets::Secrets;
 use connector_base::{CdcResource, Error, Result};
@@ -12,6 +15,17 @@ use crate::connector;
 pub async fn list(source: &Endpoint, secrets: &Secrets) -> Result<Vec<CdcResource>> {
     let source = connector::open(source, secrets)?;
     source.followable()?.kept().await
+}
+
+/// Removes from the publications of `jobs` the tables that reject writes because they are published.
+/// Returns a warning for each such table.
+pub async fn unpublish_blocked_tables(
+    source: &Endpoint,
+    secrets: &Secrets,
+    jobs: &BTreeSet<JobUid>,
+) -> Result<Vec<String>> {
+    let source = connector::open(source, secrets)?;
+    source.followable()?.unpublish_blocked_tables(jobs).await
 }
 
 /// Drops the named replication slot or CDC resource. Fails if its job is running.

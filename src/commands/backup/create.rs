@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep};
 
 use super::incremental::{
     ParentBackup, find_chain_ends, require_chain_files, resolve_parent, retains_log,
+    unblock_source_writes,
 };
 use super::{find_job_backup, require_archive_url, validate_backup_name};
 use crate::cli::{BackupCreateArgs, CloneArgs, GlobalArgs};
@@ -78,7 +79,8 @@ pub async fn run(args: BackupCreateArgs, global: &GlobalArgs, mut signals: Signa
     // The keyword is the same as in restic.
     let parent = args.since.as_deref().filter(|name| *name != "latest");
     parent.map_or(Ok(()), validate_backup_name)?;
-    if args.keep_log || args.since.is_some() || args.full_every.is_some() {
+    let uses_chain = args.keep_log || args.since.is_some() || args.full_every.is_some();
+    if uses_chain {
         if spec.follow == FollowMode::Auto {
             spec.follow = FollowMode::PointInTime;
         }
@@ -110,6 +112,9 @@ pub async fn run(args: BackupCreateArgs, global: &GlobalArgs, mut signals: Signa
         stop = signals.wait_for_stop() => return Ok(stop.exit_code()),
     };
     let backups = async {
+        if uses_chain {
+            Box::pin(unblock_source_writes(&run.spec, &run.secrets)).await;
+        }
         match (args.full_every, &args.since) {
             (Some(interval), _) => run.scheduled(interval).await,
             (None, Some(_)) => run.report(run.incremental(parent).await?).await,

@@ -13,6 +13,7 @@ use connector_archive::incremental::parent_validation;
 use connector_archive::restore::integrity_check::{ChecksumSample, check_integrity};
 use connector_archive::store::schema_file::BackupSchema;
 use connector_base::shared::connection::secrets::Secrets;
+use worker::replication_slot_admin;
 
 use crate::output;
 use crate::output::error::Result;
@@ -46,6 +47,31 @@ pub async fn find_chain_ends(spec: &JobSpec, secrets: &Secrets) -> Result<ChainE
 pub async fn retains_log(spec: &JobSpec, secrets: &Secrets) -> Result<bool> {
     let markers = LogRetentionMarkers::of(&spec.target, secrets).map_err(|error| error.failure)?;
     markers.retains_any().await.map_err(|error| error.failure)
+}
+
+/// Lets the application write again to the tables that have lost their replica identity while a chain
+/// of the archive publishes them. An incremental backup finds such a table outdated, and the job that
+/// copies it publishes it again.
+pub async fn unblock_source_writes(spec: &JobSpec, secrets: &Secrets) {
+    // The backup itself reports an archive that cannot be read.
+    let Ok(markers) = LogRetentionMarkers::of(&spec.target, secrets) else {
+        return;
+    };
+    let jobs = markers.marked_jobs().await.unwrap_or_default();
+    if jobs.is_empty() {
+        return;
+    }
+    let warnings = replication_slot_admin::unpublish_blocked_tables(&spec.source, secrets, &jobs)
+        .await
+        .unwrap_or_else(|error| {
+            vec![format!(
+                "cannot check the replica identities of the published tables: {}",
+                error.failure.what
+            )]
+        });
+    for warning in warnings {
+        output::print_note(false, &format!("warning: {warning}"));
+    }
 }
 
 fn advise_full_backup(failure: Failure, spec: &JobSpec) -> Failure {

@@ -4,7 +4,7 @@ use test_support::processes::fault_hold::FaultHold;
 use test_support::processes::sterna_command::short_wait;
 use test_support::test_env::Kind;
 
-use super::fixture::ChainFixture;
+use super::fixture::{ChainFixture, dump};
 
 pub const TWO_TABLES: &[&str] = &[
     "CREATE TABLE a (id int PRIMARY KEY, n int); INSERT INTO a VALUES (1, 0)",
@@ -75,5 +75,30 @@ async fn a_partial_backup_does_not_end_the_complete_chain() {
     chain.create(&["--keep-log"]).ok().await;
     chain.create(&["--keep-log", "-t", "b"]).ok().await;
     chain.source.exec(&["UPDATE a SET n = 1"]).await;
+    chain.assert_continues().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_next_run_unpublishes_a_table_that_lost_its_replica_identity() {
+    let chain = ChainFixture::new(Kind::Postgres, TWO_TABLES).await;
+    let (source, hourly) = (&chain.source, ["--full-every", "7d"]);
+    chain.create(&hourly).ok().await;
+    let drop_key = "ALTER TABLE a DROP CONSTRAINT a_pkey, ADD UNIQUE (id)";
+    source
+        .exec(&[drop_key, "INSERT INTO a VALUES (2, 0)"])
+        .await;
+    chain.create(&hourly).ok().await;
+    assert_eq!(dump(&chain.restore(&[]).await.1), dump(source));
+    source
+        .exec(&[
+            "UPDATE a SET n = 1",
+            "DELETE FROM a WHERE id = 1",
+            "UPDATE b SET n = 1",
+            "ALTER TABLE a ADD PRIMARY KEY (id)",
+        ])
+        .await;
+    // The chain copies the table and follows it again.
+    chain.create(&["--since", "latest"]).ok().await;
+    source.exec(&["UPDATE a SET n = 2"]).await;
     chain.assert_continues().await;
 }

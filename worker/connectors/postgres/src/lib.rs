@@ -621,6 +621,13 @@ impl CdcSource for Postgres {
         cdc::add_to_publication(&self.host, job, tables, sets).await
     }
 
+    async fn unpublish_blocked_tables(
+        &self,
+        jobs: &std::collections::BTreeSet<JobUid>,
+    ) -> Result<Vec<String>> {
+        cdc::replica_identity::unpublish_blocked_tables(&self.host, jobs).await
+    }
+
     async fn release(&self, job: &JobUid) -> Result<()> {
         source_operations::release_slot(&self.host, job).await
     }

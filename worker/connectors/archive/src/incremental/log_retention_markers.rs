@@ -71,7 +71,8 @@ impl LogRetentionMarkers {
         Ok(!self.marked_jobs().await?.is_empty())
     }
 
-    async fn marked_jobs(&self) -> Result<BTreeSet<JobUid>> {
+    /// Returns the jobs for which a source may be retaining its change log.
+    pub async fn marked_jobs(&self) -> Result<BTreeSet<JobUid>> {
         let entries = self.0.list(MARKERS_PREFIX).await?;
         let job = |entry: &ListedObject| JobUid::parse(entry.path.rsplit_once('/')?.1);
         Ok(entries.iter().filter_map(job).collect())

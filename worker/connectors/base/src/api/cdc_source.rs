@@ -66,6 +66,14 @@ pub trait CdcSource: Send + Sync {
         Ok(())
     }
 
+    /// Removes from the change logs of `jobs` the tables on which the server rejects writes because
+    /// they are published. Their streams report the removal as a schema change. Returns a warning
+    /// for each such table, which tells whether it was removed.
+    async fn unpublish_blocked_tables(&self, jobs: &BTreeSet<JobUid>) -> Result<Vec<String>> {
+        let _ = jobs;
+        Ok(Vec::new())
+    }
+
     /// Updates the captured tables, on engines whose change log identifies tables by number.
     /// `tables` lists all tables of the job, with `None` for suspended ones. Changes to the
     /// reloaded tables in `copied` are logged from this call on.

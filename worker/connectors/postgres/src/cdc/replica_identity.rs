@@ -10,11 +10,11 @@ use std::collections::BTreeSet;
 use common::base::id::JobUid;
 use common::plan::TablePlan;
 use common::schema::TableSchema;
-use connector_base::{Result, Role};
+use connector_base::{Error, Result, Role};
 
 use super::schema_poll::includes_partitions;
 use super::{position, prerequisites};
-use crate::catalog::table_queries::SAVED_IDENTITIES;
+use crate::catalog::table_queries::{SAVED_IDENTITIES, partition_tree_sql};
 use crate::connection::quote::{ident, qualified, quote_literal};
 use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
 use crate::connection::version::Feature;
@@ -196,6 +196,59 @@ pub async fn add_to_publication(
         }
     }
     Ok(())
+}
+
+/// Removes from the publications of `jobs` the tables that reject UPDATE and DELETE for lack of a
+/// replica identity, and the partitioned tables that publish them. Implements
+/// `CdcSource::unpublish_blocked_tables`.
+pub async fn unpublish_blocked_tables(
+    host: &PgEndpoint,
+    jobs: &BTreeSet<JobUid>,
+) -> Result<Vec<String>> {
+    let mut session = host.open(Role::Source, PgPurpose::Ddl).await?;
+    if !session.server.has(Feature::Publications) {
+        return Ok(Vec::new());
+    }
+    let names = Vec::from_iter(
+        jobs.iter()
+            .map(|job| quote_literal(&position::slot_name(job))),
+    );
+    let names = names.join(", ");
+    let tree = partition_tree_sql("r.oid");
+    let sql = format!(
+        "SELECT b.pubname::text, r.oid::regclass::text FROM pg_publication b JOIN pg_publication_rel m \
+         ON m.prpubid = b.oid JOIN pg_class r ON r.oid = m.prrelid WHERE b.pubname = ANY \
+         (ARRAY[{names}]::name[]) AND (SELECT count(*) > 0 FROM pg_class c WHERE c.oid = ANY (CASE \
+         r.relkind WHEN 'r' THEN ARRAY[r.oid] ELSE ARRAY(SELECT relid::oid FROM {tree} p WHERE isleaf) \
+         END) AND c.relkind = 'r' AND CASE c.relreplident WHEN 'f' THEN EXISTS (SELECT FROM pg_attribute \
+         g WHERE g.attrelid = c.oid AND g.attgenerated = 'v' AND NOT g.attisdropped) ELSE NOT EXISTS \
+         (SELECT FROM pg_index i WHERE i.indrelid = c.oid AND i.indisvalid AND i.indimmediate AND CASE \
+         c.relreplident WHEN 'd' THEN i.indisprimary WHEN 'i' THEN i.indisreplident END) END) \
+         ORDER BY 1, 2"
+    );
+    let mut warnings = Vec::new();
+    for row in session.rows(&sql).await? {
+        let mut cells = row.into_iter().flatten();
+        let Some((publication, table)) = cells.next().zip(cells.next()) else {
+            continue;
+        };
+        let statement = format!(
+            "ALTER PUBLICATION {} DROP TABLE ONLY {table}",
+            ident(&publication)
+        );
+        warnings.push(match session.run(&statement).await {
+            Ok(_) => format!(
+                "removed table {table} from publication {publication}, which made UPDATE and \
+                 DELETE fail: the table or one of its partitions has no usable replica identity"
+            ),
+            Err(failed) => format!(
+                "UPDATE and DELETE on table {table} are failing on the source, because it is \
+                 published without a usable replica identity; run {statement}, which failed with: {}",
+                Error::from(failed).failure.what
+            ),
+        });
+    }
+    Ok(warnings)
 }
 
 /// Returns the quoted names under which a publication lists a job table: its own, or those of its
