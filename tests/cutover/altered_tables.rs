@@ -156,6 +156,48 @@ async fn postgres_keeps_publications_and_mirrors_views_and_sequences() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn dropped_objects_of_a_renamed_table_are_dropped_in_both_directions() {
+    let dir = TestDir::new();
+    let pair = DatabasePair::new([Engine::PostgresPrepared; 2], &dir)
+        .await
+        .expect("available");
+    let (source, target) = (&pair.source, &pair.target);
+    source
+        .exec(&[
+            "CREATE TABLE tag (id int PRIMARY KEY)",
+            "CREATE FUNCTION pass() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END'",
+            "CREATE TRIGGER early BEFORE INSERT ON tag FOR EACH ROW EXECUTE FUNCTION pass()",
+            "CREATE TRIGGER late BEFORE INSERT ON tag FOR EACH ROW EXECUTE FUNCTION pass()",
+            "CREATE POLICY visible ON tag USING (true)",
+        ])
+        .await;
+    let fixture = CutoverFixture::start(dir, &source.url, &target.url, "", &[]).await;
+    fixture.switch("cutover").await;
+    source
+        .exec(&["CREATE POLICY own ON tag USING (true)"])
+        .await;
+    let objects = "SELECT tgname::text FROM pg_trigger WHERE tgname IN ('early', 'late') \
+        UNION ALL SELECT polname::text FROM pg_policy ORDER BY 1";
+    let on_target = [
+        "DROP TRIGGER early ON tag",
+        "ALTER TABLE tag RENAME TO \"Label\"",
+        "DROP POLICY visible ON \"Label\"",
+    ];
+    deploy_and_switch(&fixture, &pair, &on_target, "reverse").await;
+    assert_eq!(query_strings(source, objects).await, ["late", "own"]);
+    let on_source = [
+        "DROP POLICY own ON \"Label\"",
+        "ALTER TABLE \"Label\" RENAME TO badge",
+        "DROP TRIGGER late ON badge",
+    ];
+    deploy_and_switch(&fixture, &pair, &on_source, "cutover").await;
+    assert!(query_strings(target, objects).await.is_empty());
+    let dir = fixture.complete().await;
+    pair.tear_down().await;
+    drop(dir);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn tables_with_renames_and_casts_are_altered_in_both_directions() {
     const RULES: &str = "[[table]]\nname = 'tag'\nrename = 'label'\n\
         column = [{ name = 'title', rename = 'caption' }]\n[[casts]]\nfrom = 'smallint*'\nto = 'bigint'";

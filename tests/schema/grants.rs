@@ -3,9 +3,11 @@
 
 use mysql_async::prelude::Queryable;
 use sqlx::{Connection, PgConnection};
-use test_support::processes::sterna_command::Sterna;
+use test_support::processes::sterna_command::{Sterna, TestDir};
 use test_support::servers::postgres::PgServer;
 use test_support::test_env::{Kind, TestEnv, connect_mysql};
+
+use crate::cutover::fixture::CutoverFixture;
 
 /// Creates the database `shop` and its owner, who has what a managed service gives its administrator.
 pub const MANAGED_ADMIN: &str = "CREATE ROLE provider; CREATE ROLE admin LOGIN CREATEROLE CREATEDB REPLICATION \
@@ -82,6 +84,34 @@ async fn copy_and_restore_give_equal_privileges_without_a_superuser() {
         );
         assert_eq!(server.sql("shop", visible), "1|2");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_table_dropped_before_the_cutover_keeps_its_owner_and_privileges() {
+    let server = PgServer::start(&["wal_level=logical", "max_prepared_transactions=16"]);
+    server.sql(
+        "postgres",
+        "CREATE ROLE app; CREATE ROLE web; CREATE ROLE mover LOGIN REPLICATION CREATEROLE IN ROLE app;
+        GRANT SET ON PARAMETER session_replication_role TO mover;
+        CREATE DATABASE source OWNER mover; CREATE DATABASE target OWNER mover",
+    );
+    server.sql(
+        "source",
+        "GRANT CREATE ON SCHEMA public TO app; SET ROLE app; CREATE TABLE kept (id int PRIMARY KEY);
+        CREATE TABLE coupon (id serial PRIMARY KEY); GRANT SELECT ON coupon TO web",
+    );
+    let [source, target] =
+        ["source", "target"].map(|name| server.url(name).replace("postgres@", "mover@"));
+    let options = ["--grants", "--drift=apply"];
+    let fixture =
+        CutoverFixture::start_with(TestDir::new(), (&source, &target), "", &[], &options).await;
+    server.sql("source", "DROP TABLE coupon; INSERT INTO kept VALUES (1)");
+    fixture.until_ready("cutover").await;
+    fixture.switch("cutover").await;
+    let access = "SELECT relowner::regrole, has_table_privilege('web', oid, 'SELECT') FROM pg_class \
+        WHERE relname = 'coupon'";
+    assert_eq!(server.sql("target", access), "app|t");
+    fixture.complete().await;
 }
 
 async fn check_roles_and_patterns(kind: Kind) {

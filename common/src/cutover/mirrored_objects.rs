@@ -5,7 +5,7 @@
 //! that only ever existed on the inactive side are left alone, and so are those that the active side
 //! has not changed since the last switch.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::cdc::refresh_planned_objects;
 use crate::engine::type_name_parser::contains_word;
@@ -107,6 +107,46 @@ pub fn track_created(
         statements: Vec::new(),
         ..object.clone()
     }));
+}
+
+/// Returns the `existing` objects that are `known` only under another name of their table. Each set
+/// of `table_names` holds the full names that one table has had.
+///
+/// PostgreSQL's triggers, policies, rules, NOT VALID checks and publication entries are named
+/// `NAME on TABLE`. MySQL's names omit the table, and an SQLite table is never renamed in place.
+pub fn with_renamed_tables<'a>(
+    known: impl Iterator<Item = &'a SchemaObject>,
+    table_names: impl Iterator<Item = &'a BTreeSet<String>>,
+    existing: &[SchemaObject],
+) -> Vec<SchemaObject> {
+    let key = |kind: &str, name: &str| (kind.to_owned(), name.replace('"', ""));
+    let known = BTreeSet::from_iter(known.map(|it| key(&it.kind, &it.name)));
+    let suffixes = Vec::from_iter(table_names.map(|names| {
+        Vec::from_iter(
+            names
+                .iter()
+                .map(|it| format!(" on {}", it.replace('"', ""))),
+        )
+    }));
+    let is_renamed = |object: &&SchemaObject| {
+        let current = key(&object.kind, &object.name);
+        let was_known = |table: &[String]| {
+            let mut own_names = table
+                .iter()
+                .filter_map(|it| current.1.strip_suffix(it.as_str()));
+            own_names.any(|own| {
+                table
+                    .iter()
+                    .any(|it| known.contains(&key(&object.kind, &format!("{own}{it}"))))
+            })
+        };
+        !known.contains(&current) && suffixes.iter().any(|table| was_known(table))
+    };
+    let renamed = existing.iter().filter(is_renamed);
+    Vec::from_iter(renamed.map(|object| SchemaObject {
+        statements: Vec::new(),
+        ..object.clone()
+    }))
 }
 
 /// Makes the `existing` objects count as current if the active side has not changed them since the

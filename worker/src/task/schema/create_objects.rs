@@ -16,7 +16,9 @@ use connector_base::{Connector, Error, Result};
 
 use super::create_foreign_keys::CONSTRAINT_COMMENT;
 use super::extension_data::inspection::has_undated_jobs;
-use super::{extension_data, mirror_objects, port_objects, rejected_objects, restricted_ddl};
+use super::{
+    extension_data, mirror_objects, port_objects, rejected_objects, restricted_ddl, saved_access,
+};
 use crate::preflight::access_control::AccessMigration;
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
@@ -44,6 +46,8 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
             .await?;
     }
     if spec.grants && !spec.target.is_archive() {
+        let retained = Box::pin(saved_access::dropped_table_rules(ctx, &rules)).await?;
+        rules.extend(retained);
         // Policies and definers refer to accounts. A MySQL view also needs its definer's privileges.
         access.apply(rules.clone(), ctx.lease_check()).await?;
     }

@@ -1,14 +1,17 @@
 //! Keeps privileges in a row of the target's checkpoint table, where they survive a crash.
 //!
 //! A job that created its tables records the access that both sides share, in order to replicate
-//! revocations. A job that mirrors the schema saves the grants of objects before it drops them, and
-//! records the objects that it creates.
+//! revocations, and with `--grants` the access to each table, which the source may drop. A job that
+//! mirrors the schema saves the grants of objects before it drops them, and records the objects that
+//! it creates and the tables that it renames.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use common::base::error_code::{Code, ErrorClass};
+use common::base::id::TableNo;
+use common::cdc::refresh_planned_objects::former_objects;
 use common::cdc::{Checkpoint, FollowMode};
-use common::cutover::mirrored_objects::{restricts_rows, track_created};
+use common::cutover::mirrored_objects::{restricts_rows, track_created, with_renamed_tables};
 use common::plan::Plan;
 use common::protocol::task::TaskKind;
 use common::schema::access_changes::{SharedAccess, bare_name};
@@ -33,6 +36,32 @@ struct SavedAccess {
     replaced: ObjectRules,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     created: Vec<SchemaObject>,
+    /// Every full name that a renamed table has had on the target.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    table_names: BTreeMap<TableNo, BTreeSet<String>>,
+    /// The last known owner and privileges of each planned table, by its source name.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    table_rules: BTreeMap<String, Vec<AccessRule>>,
+}
+
+impl SavedAccess {
+    /// Records the `source` rules of the planned tables. A table without any keeps its earlier ones.
+    fn update_table_rules(&mut self, plan: &Plan, source: &[AccessRule]) {
+        let mut current = BTreeMap::<String, Vec<AccessRule>>::new();
+        for rule in source {
+            if let Some(table) = &rule.table {
+                // The account may have been dropped with the table.
+                current.entry(table.clone()).or_default().push(AccessRule {
+                    optional: true,
+                    revoke: String::new(),
+                    ..rule.clone()
+                });
+            }
+        }
+        let planned = BTreeSet::from_iter(plan.tables.iter().map(|it| it.source.full_name()));
+        self.table_rules.retain(|name, _| planned.contains(name));
+        self.table_rules.extend(current);
+    }
 }
 
 /// The job's row, and the fenced session that writes it.
@@ -92,26 +121,52 @@ fn or_unreadable(rules: Result<Vec<AccessRule>>) -> Result<Vec<AccessRule>> {
 async fn update_privileges(
     ctx: &TaskContext,
     plan: &Plan,
-    shared: &mut SharedAccess,
+    access: &mut SavedAccess,
 ) -> Result<Vec<String>> {
     let spec = &ctx.job.spec;
     let target = or_unreadable(ctx.target()?.access_rules(spec).await)?;
     let source = or_unreadable(ctx.source()?.access_rules(spec).await)?;
     let source = rules_for_job(source, plan.source.engine, Some(plan), spec);
-    Ok(shared.update_privileges(plan, &source, &target))
+    if spec.grants {
+        access.update_table_rules(plan, &source);
+    }
+    Ok(access.shared.update_privileges(plan, &source, &target))
+}
+
+/// Returns the last known rules of the tables that the source has dropped, and that its `current`
+/// rules therefore omit. The target keeps these tables.
+pub async fn dropped_table_rules(
+    ctx: &TaskContext,
+    current: &[AccessRule],
+) -> Result<Vec<AccessRule>> {
+    let listed = BTreeSet::from_iter(current.iter().filter_map(|it| it.table.as_ref()));
+    let mut dropped =
+        BTreeSet::from_iter(ctx.plan()?.tables.iter().map(|it| it.source.full_name()));
+    dropped.retain(|name| !listed.contains(name));
+    if dropped.is_empty() || !replicates_restrictions(ctx)? {
+        return Ok(Vec::new());
+    }
+    let mut saved = AccessRow::open(ctx).await?.access.table_rules;
+    saved.retain(|name, _| dropped.contains(name));
+    let mut rules = Vec::from_iter(saved.into_values().flatten());
+    // Another object may have taken the name of the table or of its sequence.
+    let objects = BTreeSet::from_iter(current.iter().map(|it| &it.object));
+    rules.retain(|rule| !objects.contains(&rule.object));
+    Ok(rules)
 }
 
 /// Records the privileges of the objects that the job has just created.
 pub async fn record_initial(ctx: &TaskContext) -> Result<()> {
-    let mut shared = SharedAccess::default();
+    let mut initial = SavedAccess::default();
     if replicates_restrictions(ctx)? {
-        update_privileges(ctx, ctx.plan()?, &mut shared).await?;
+        update_privileges(ctx, ctx.plan()?, &mut initial).await?;
     }
-    if shared == SharedAccess::default() {
+    if initial.shared == SharedAccess::default() && initial.table_rules.is_empty() {
         return Ok(());
     }
     let mut row = AccessRow::open(ctx).await?;
-    row.access.shared = shared;
+    row.access.shared = initial.shared;
+    row.access.table_rules = initial.table_rules;
     row.save().await
 }
 
@@ -135,7 +190,7 @@ pub async fn replicate_restrictions(
     let mut statements =
         shared.update_row_security(&plan, spec, &tables, [&source.objects, &existing]);
     let required = statements.len();
-    statements.extend(update_privileges(ctx, &plan, shared).await?);
+    statements.extend(update_privileges(ctx, &plan, &mut row.access).await?);
     if !statements.is_empty() {
         for table in &plan.tables {
             let scope = row_scope::table_scope(ctx, table)?;
@@ -196,7 +251,20 @@ pub async fn created_objects(ctx: &TaskContext) -> Result<Vec<SchemaObject>> {
     Ok(AccessRow::open(ctx).await?.access.created)
 }
 
-/// Adds the `wanted` objects that are not `existing` to [`created_objects`], and returns that list.
+/// Records the old and new target names of tables that are about to be renamed.
+pub async fn record_renames(ctx: &TaskContext, renames: Vec<(TableNo, [String; 2])>) -> Result<()> {
+    if renames.is_empty() || !keeps_grants(ctx)? {
+        return Ok(());
+    }
+    let mut row = AccessRow::open(ctx).await?;
+    for (no, names) in renames {
+        row.access.table_names.entry(no).or_default().extend(names);
+    }
+    row.save().await
+}
+
+/// Adds the `wanted` objects that are not `existing` to [`created_objects`], and the job's objects
+/// that were renamed with their tables. Returns that list.
 pub async fn record_created(
     ctx: &TaskContext,
     wanted: &[SchemaObject],
@@ -206,8 +274,12 @@ pub async fn record_created(
         return Ok(Vec::new());
     }
     let mut row = AccessRow::open(ctx).await?;
-    track_created(&mut row.access.created, wanted, existing);
-    let created = row.access.created.clone();
+    let access = &mut row.access;
+    let known = former_objects(ctx.plan()?).iter().chain(&access.created);
+    let renamed = with_renamed_tables(known, access.table_names.values(), existing);
+    track_created(&mut access.created, wanted, existing);
+    access.created.extend(renamed);
+    let created = access.created.clone();
     row.save().await?;
     Ok(created)
 }

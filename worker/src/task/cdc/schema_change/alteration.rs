@@ -21,7 +21,7 @@ use super::reconcile::Progress;
 use super::state::{Adoption, Ahead, set_constraints};
 use crate::task::cdc::{ApplyBuffer, CdcTask, unlogged_cascades};
 use crate::task::cutover::endpoint::block_reloaded_tables;
-use crate::task::schema::{mirror_objects, port_objects};
+use crate::task::schema::{mirror_objects, port_objects, saved_access};
 
 type Intent = BTreeMap<TableNo, Adoption>;
 
@@ -74,6 +74,7 @@ impl CdcTask<'_> {
                 .get(no)
                 .is_none_or(|it| it.stale_cause().is_some())
         });
+        Box::pin(saved_access::record_renames(ctx, renames(&intent))).await?;
         let failures = Box::pin(self.alter_tables(buffer, &mut intent, is_repeated)).await?;
         fault_injection::point(Fault::FollowAfterApply).await?;
         Box::pin(self.block_moved_tables(&intent, &failures)).await?;
@@ -463,6 +464,16 @@ pub fn releasable_tables(buffer: &ApplyBuffer<'_>) -> Vec<TableNo> {
             || (has_member_behind && is_member(no))
     };
     waiting().filter(|no| !is_blocked(no)).copied().collect()
+}
+
+/// Returns the old and new target names of the tables that `intent` renames.
+fn renames(intent: &Intent) -> Vec<(TableNo, [String; 2])> {
+    let renames = intent.iter().filter_map(|(no, adoption)| {
+        let change = adoption.alteration.as_ref()?;
+        let names = [&change.before, &change.after].map(|it| it.target.full_name());
+        (names[0] != names[1]).then_some((*no, names))
+    });
+    renames.collect()
 }
 
 fn may_drop_views(alteration: &TableAlteration) -> bool {
