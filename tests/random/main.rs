@@ -311,7 +311,25 @@ fn group_stories_satisfy_the_oracles() {
     assert_stories_pass(seeds.map(named).collect());
 }
 
-/// The fixed samples draw none of these features. Every event of an example must take effect.
+/// Requires that each story passes, that all of its events take effect, and that `is_expected` holds.
+fn assert_examples_pass(outlines: &[&str], is_expected: fn(&Passed) -> bool) {
+    let named = |outline: &&str| (outline.replace(' ', "_"), Story::from_outline(outline));
+    let stories = Vec::from_iter(outlines.iter().map(named));
+    for (name, story) in &stories {
+        let labels = story.labels();
+        assert!(generate::features::are_supported(story, &labels), "{name}");
+    }
+    let failures = run_all(stories, |name, story| match run_one(name, story) {
+        Ok(passed) if is_expected(&passed) && story.events().eq(passed.events.iter().copied()) => {
+            None
+        }
+        other => Some(format!("{name}: {other:?}")),
+    });
+    let failures = Vec::from_iter(failures.into_iter().flatten());
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+/// The fixed samples draw none of these features.
 #[test]
 fn examples_of_the_extra_features_pass() {
     let outlines = [
@@ -325,23 +343,22 @@ fn examples_of_the_extra_features_pass() {
         "sqlite mariadb follow truncate json-documents cutover",
         "postgres postgres restore restore-beside",
     ];
-    let stories = outlines.map(|outline| (outline.replace(' ', "_"), Story::from_outline(outline)));
-    for (name, story) in &stories {
-        let labels = story.labels();
-        assert!(generate::features::are_supported(story, &labels), "{name}");
-    }
     // These failovers lose no commit, so replication must accept the new server.
-    let accepts_server = |passed: &Passed| !passed.stops.iter().any(|stop| stop.contains("ST2014"));
-    let failures = run_all(stories.into(), |name, story| match run_one(name, story) {
-        Ok(passed)
-            if accepts_server(&passed) && story.events().eq(passed.events.iter().copied()) =>
-        {
-            None
-        }
-        other => Some(format!("{name}: {other:?}")),
+    assert_examples_pass(&outlines, |passed| {
+        !passed.stops.iter().any(|stop| stop.contains("ST2014"))
     });
-    let failures = Vec::from_iter(failures.into_iter().flatten());
-    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+/// The fixed samples draw none of these features either.
+#[test]
+fn examples_of_the_deployment_features_pass() {
+    let outlines = [
+        "postgres postgres apply cutover drop-trigger rename-table catch-up failback",
+        // The failover loses the replication slot, so only a resync finds the exchange.
+        "postgres postgres apply kill exchange-tables source-failover cutover",
+        "postgres postgres restore scheduled-backup backup replace-key",
+    ];
+    assert_examples_pass(&outlines, |_| true);
 }
 
 /// Stories that showed a bug which is now fixed.

@@ -172,6 +172,8 @@ pub enum Event {
     Backup,
     /// The moment to which the backups are restored at the end.
     RestorePoint,
+    /// A unique key replaces the primary key of a table that the application updates. A backup follows.
+    ReplaceKey,
     #[serde(untagged)]
     Deploy(Deployment),
 }
@@ -193,6 +195,10 @@ pub enum Deployment {
     RewriteValues,
     /// Drops the shared sequence and its tables.
     DropSequence,
+    /// Drops a trigger of the table that `RenameTable` renames.
+    DropTrigger,
+    /// Two tables with serial keys exchange their names.
+    ExchangeTables,
 }
 
 /// A statement on the random tables.
@@ -315,7 +321,8 @@ impl Story {
     /// `alter-table` for a deployment that changes a table, and `sql-KIND` for each statement.
     pub fn labels(&self) -> Labels {
         let mut all = self.features(self.events());
-        let alters = "add-column|drop-column|widen-column|rename-table|rewrite-values";
+        let alters =
+            "add-column|drop-column|widen-column|rename-table|rewrite-values|exchange-tables";
         let alters = satisfies(&all, alters);
         all.extend(alters.then(|| "alter-table".to_owned()));
         all.extend((self.from == self.to).then(|| "same-engine".to_owned()));

@@ -404,7 +404,9 @@ fn deployment_sql(deployment: Deployment, kind: Kind) -> String {
         Deployment::DropTable
         | Deployment::RecreateTable
         | Deployment::RewriteValues
-        | Deployment::DropSequence => optional_tables::deployment_sql(deployment, kind),
+        | Deployment::DropSequence
+        | Deployment::DropTrigger
+        | Deployment::ExchangeTables => optional_tables::deployment_sql(deployment, kind),
     }
 }
 
@@ -420,5 +422,7 @@ pub fn changed_names(deployment: Deployment) -> &'static [&'static str] {
         Deployment::DropTable | Deployment::RecreateTable => &["wish"],
         Deployment::RewriteValues => &["stock"],
         Deployment::DropSequence => &["ticket", "refund"],
+        Deployment::DropTrigger => &["audit"],
+        Deployment::ExchangeTables => &["blue", "green"],
     }
 }

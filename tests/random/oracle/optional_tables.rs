@@ -1,18 +1,31 @@
-//! The tables that the shop has only in some stories. Every transaction writes to each of them, so
-//! the number of transactions determines their rows.
+//! The tables and the trigger that the shop has only in some stories. The number of transactions and
+//! the deployments determine the rows of these tables.
 
 use test_support::test_env::Kind;
 
 use crate::story::{Deployment, Event, Setup, Story};
 
 /// Every table that this module creates.
-pub const TABLES: [&str; 5] = ["wish", "stock", "ticket", "refund", "receipt"];
+pub const TABLES: [&str; 7] = [
+    "wish", "stock", "ticket", "refund", "receipt", "blue", "green",
+];
 /// The tables that a deployment may drop.
 pub const DROPPABLE_TABLES: [&str; 3] = ["wish", "ticket", "refund"];
 /// The sequence of [`Setup::SharedSequence`].
 pub const SEQUENCE: &str = "ticket_numbers";
+/// The statement of [`Event::ReplaceKey`], which leaves the table without a replica identity.
+pub const REPLACE_KEY: &str = "ALTER TABLE stock DROP CONSTRAINT stock_pkey, ADD UNIQUE (id)";
 
 const CREATE_WISH: &str = "CREATE TABLE wish (id INTEGER PRIMARY KEY)";
+/// The trigger has no effect, because the inactive side gets or loses it only at a switch.
+const CREATE_TRIGGER: [&str; 2] = [
+    "CREATE FUNCTION audit_row() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END'",
+    "CREATE TRIGGER audit BEFORE INSERT ON tag FOR EACH ROW EXECUTE FUNCTION audit_row()",
+];
+const CREATE_BLUE_AND_GREEN: [&str; 2] = [
+    "CREATE TABLE blue (id SERIAL PRIMARY KEY, number INT)",
+    "CREATE TABLE green (id SERIAL PRIMARY KEY, number INT)",
+];
 
 #[derive(Clone)]
 pub struct OptionalTables {
@@ -20,6 +33,9 @@ pub struct OptionalTables {
     first_wish: Option<i64>,
     /// If `stock` exists, the value in its second row, with -1 for NULL.
     spare_units: Option<i64>,
+    /// If `blue` exists, the first transaction that it holds. `green` holds the earlier ones.
+    first_blue: Option<i64>,
+    has_trigger: bool,
     has_sequence: bool,
     has_receipts: bool,
 }
@@ -74,6 +90,12 @@ pub fn deployment_sql(deployment: Deployment, kind: Kind) -> String {
         Deployment::DropSequence => {
             format!("DROP TABLE IF EXISTS ticket, refund; DROP SEQUENCE {SEQUENCE}")
         }
+        Deployment::DropTrigger => {
+            "DROP TRIGGER IF EXISTS audit ON tag; DROP TRIGGER IF EXISTS audit ON label".to_owned()
+        }
+        Deployment::ExchangeTables => "ALTER TABLE blue RENAME TO teal; \
+            ALTER TABLE green RENAME TO blue; ALTER TABLE teal RENAME TO green"
+            .to_owned(),
         Deployment::RewriteValues if kind == Kind::Postgres => {
             "ALTER TABLE stock ALTER units TYPE INT USING COALESCE(units, 0), ALTER units SET NOT NULL"
                 .to_owned()
@@ -89,9 +111,12 @@ impl OptionalTables {
     pub fn new(story: &Story) -> OptionalTables {
         let deploys = |deployment| story.has_event(Event::Deploy(deployment));
         let has_wishes = deploys(Deployment::DropTable) || deploys(Deployment::RecreateTable);
+        let has_stock = deploys(Deployment::RewriteValues) || story.has_event(Event::ReplaceKey);
         OptionalTables {
             first_wish: has_wishes.then_some(1),
-            spare_units: deploys(Deployment::RewriteValues).then_some(-1),
+            spare_units: has_stock.then_some(-1),
+            first_blue: deploys(Deployment::ExchangeTables).then_some(1),
+            has_trigger: deploys(Deployment::DropTrigger),
             has_sequence: story.has(Setup::SharedSequence),
             has_receipts: story.has(Setup::JsonDocuments),
         }
@@ -106,6 +131,12 @@ impl OptionalTables {
         if self.spare_units.is_some() {
             sql.push("CREATE TABLE stock (id INTEGER PRIMARY KEY, units INT)".to_owned());
             sql.push("INSERT INTO stock VALUES (1, 0), (2, NULL)".to_owned());
+        }
+        if self.first_blue.is_some() {
+            sql.extend(CREATE_BLUE_AND_GREEN.map(String::from));
+        }
+        if self.has_trigger {
+            sql.extend(CREATE_TRIGGER.map(String::from));
         }
         if self.has_sequence {
             sql.extend(create_sequence_and_tables(kind));
@@ -123,6 +154,7 @@ impl OptionalTables {
             Deployment::RecreateTable => self.first_wish = Some(transactions + 1),
             Deployment::RewriteValues => self.spare_units = Some(0),
             Deployment::DropSequence => self.has_sequence = false,
+            Deployment::ExchangeTables => self.first_blue = Some(transactions + 1),
             _ => {}
         }
     }
@@ -135,6 +167,9 @@ impl OptionalTables {
         }
         if self.spare_units.is_some() {
             sql.push(format!("UPDATE stock SET units = {number} WHERE id = 1"));
+        }
+        if self.first_blue.is_some() {
+            sql.push(format!("INSERT INTO blue (number) VALUES ({number})"));
         }
         if self.has_sequence {
             let table = if number % 2 == 0 { "ticket" } else { "refund" };
@@ -156,6 +191,12 @@ impl OptionalTables {
         if let Some(units) = self.spare_units {
             let sql = "SELECT id, COALESCE(units, -1) FROM stock";
             all.push((sql.to_owned(), vec![vec![1, transactions], vec![2, units]]));
+        }
+        if let Some(first) = self.first_blue {
+            for (table, numbers) in [("green", 1..first), ("blue", first..transactions + 1)] {
+                let rows = numbers.map(|number| vec![number]);
+                all.push((format!("SELECT number FROM {table}"), rows.collect()));
+            }
         }
         if self.has_sequence {
             let sql = "SELECT COUNT(*), COUNT(DISTINCT id) \

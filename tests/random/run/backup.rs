@@ -12,7 +12,7 @@ use super::verdict::Comparison;
 use crate::oracle::application::last_transaction;
 use crate::oracle::dumps::Dump;
 use crate::oracle::report_notes::reported_copy_time;
-use crate::oracle::{Checked, Oracle, query};
+use crate::oracle::{Checked, Oracle, optional_tables, query};
 use crate::site::{Side, Site};
 use crate::story::{Event, Setup, satisfies};
 
@@ -21,7 +21,7 @@ use crate::story::{Event, Setup, satisfies};
 const NEEDS_FULL_BACKUP: [&str; 5] = ["ST2005", "ST2012", "ST2013", "ST2014", "ST2015"];
 /// The stories in which the manual allows periods that cannot be restored.
 const HAS_GAPS: &str = "alter-table|add-table|drop-table|recreate-table|drop-sequence|random-ddl|\
-    source-failover|cutover";
+    replace-key|source-failover|cutover";
 /// The child of [`Setup::ExternalParent`]. MariaDB does not log its cascades, so every backup copies
 /// the table, and a restore uses the last copy before the restore point.
 const RECOPIED_TABLE: &str = "coupon";
@@ -97,6 +97,15 @@ impl Run<'_> {
         }
         let code = error_code(&failure).unwrap_or_default();
         Oracle::Remedies.reject(format!("backup {code}"), &failure)
+    }
+
+    /// Replaces a primary key and takes a backup. The application waits meanwhile, because the manual
+    /// allows PostgreSQL to reject its updates until that backup.
+    pub(super) async fn replace_key(&mut self) -> Checked {
+        let _idle = self.application.suspend().await;
+        let source = self.sites.database(Side::Source);
+        source.exec(&[optional_tables::REPLACE_KEY]).await;
+        Box::pin(self.back_up()).await
     }
 
     async fn source_state(&self, file: &str) -> SourceState {

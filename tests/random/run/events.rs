@@ -30,6 +30,7 @@ impl Run<'_> {
         match event {
             Event::Backup => Box::pin(self.back_up()).await?,
             Event::RestorePoint => return Box::pin(self.mark_restore_point()).await,
+            Event::ReplaceKey => Box::pin(self.replace_key()).await?,
             Event::Kill => self.job.kill().await,
             // After a cutover without reverse replication, nothing is left to operate.
             _ if !self.job.has_reverse => return Ok(false),
@@ -102,8 +103,11 @@ impl Run<'_> {
             let waits =
                 started.elapsed() < HANG_TIMEOUT && parse_remedies(&output.stderr).is_empty();
             let may_lag = self.is_idle_after_failover() && started.elapsed() < IDLE_DETECTION_MAX;
-            // The switch may be the first to notice that a retained table has changed.
-            let has_found_table = self.has_ddl_after_switch
+            // The switch may be the first to notice that a retained table has changed, or that two
+            // tables have exchanged their names.
+            let exchange = Event::Deploy(Deployment::ExchangeTables);
+            let has_found_table = (self.has_ddl_after_switch
+                || self.passed.events.contains(&exchange))
                 && output.stderr.contains("since the cutover began")
                 && started.elapsed() < HANG_TIMEOUT;
             match output.code {

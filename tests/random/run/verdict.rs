@@ -61,7 +61,12 @@ impl Comparison {
         self.found
             .rows
             .retain(|line| !tables.iter().any(|table| mentions_object(line, table)));
-        self.ignore_definitions(&["journal_id_seq", optional_tables::SEQUENCE]);
+        self.ignore_definitions(&[
+            "journal_id_seq",
+            "blue_id_seq",
+            "green_id_seq",
+            optional_tables::SEQUENCE,
+        ]);
     }
 
     /// Ignores what the story's features leave different on the two sides of a migration.
