@@ -4,8 +4,8 @@
 mod dataset;
 mod during_cdc;
 mod interrupted;
-mod translated_indexes;
 pub mod safeguards;
+mod translated_indexes;
 
 use test_support::processes::sterna_command::{CommandOutput, Sterna};
 use test_support::test_env::{Database, Kind, TestEnv};
