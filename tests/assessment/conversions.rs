@@ -158,6 +158,17 @@ async fn stored_forms_survive_schema_changes_after_a_cutover() {
         .await;
     let is_replicated = "seen = to_timestamp(9) AND timeout = '3 s' FROM t";
     until_true(&job.target, is_replicated).await;
+    job.source
+        .exec(&[
+            "ALTER TABLE t RENAME COLUMN timeout TO delay",
+            "UPDATE t SET delay = 4000000",
+        ])
+        .await;
+    until_true(&job.target, "delay = '4 s' FROM t").await;
+    live.until_ready("cutover").await;
+    live.switch("cutover").await;
+    job.target.exec(&["UPDATE t SET delay = '5 s'"]).await;
+    until_true(&job.source, "delay = 5000000 FROM t").await;
     live.complete().await;
 }
 

@@ -285,6 +285,28 @@ async fn renames_and_casts_do_not_stop_mirroring_of_other_tables() {
     }
 }
 
+/// Waits until `side` has a `column`, given as `TABLE COLUMN`.
+async fn until_column(side: &Database, column: &str) {
+    until(column, short_wait(), || async {
+        let columns = table_columns(side).await;
+        columns
+            .iter()
+            .any(|it| it.starts_with(column))
+            .then_some(())
+    })
+    .await;
+}
+
+/// Waits until `table` exists and its ids add up to `sum`.
+async fn until_sum_of_ids(side: &Database, table: &str, sum: u32) {
+    until_column(side, &format!("{table} id")).await;
+    let sql = format!("SELECT concat(sum(id), '') FROM {table}");
+    until(&sql, short_wait(), || async {
+        (query_strings(side, &sql).await == [sum.to_string()]).then_some(())
+    })
+    .await;
+}
+
 /// Drops tables before and after a cutover, and uses their retained copies again.
 async fn assert_retained_tables_are_replicated_once_changed(engines: [Engine; 2]) {
     let dir = TestDir::new();
@@ -300,14 +322,10 @@ async fn assert_retained_tables_are_replicated_once_changed(engines: [Engine; 2]
     source.exec(&[fill]).await;
     let urls = (source.url.as_str(), target.url.as_str());
     let fixture = CutoverFixture::start_with(dir, urls, "", &[], &["--drift=apply"]).await;
-    let until_true = async |database: &Database, sql: &str| {
-        let holds = || async { (database.query_bool(sql).await == Ok(true)).then_some(()) };
-        until(sql, short_wait(), holds).await;
-    };
     source
         .exec(&["DROP TABLE early", "ALTER TABLE bill ADD first_note int"])
         .await;
-    until_true(target, "SELECT count(first_note) = 0 FROM bill").await;
+    until_column(target, "bill first_note").await;
     fixture.until_ready("cutover").await;
     fixture.switch("cutover").await;
     target
@@ -317,8 +335,8 @@ async fn assert_retained_tables_are_replicated_once_changed(engines: [Engine; 2]
             "ALTER TABLE bill ADD note int",
         ])
         .await;
-    until_true(source, "SELECT count(*) = 2 FROM early").await;
-    until_true(source, "SELECT count(note) = 0 FROM bill").await;
+    until_sum_of_ids(source, "early", 1).await;
+    until_column(source, "bill note").await;
     fixture.until_ready("reverse").await;
     fixture.switch("reverse").await;
 
@@ -327,19 +345,18 @@ async fn assert_retained_tables_are_replicated_once_changed(engines: [Engine; 2]
     source
         .exec(&["DROP TABLE recreated", &create, insert])
         .await;
-    until_true(target, "SELECT sum(id) = 7 FROM recreated").await;
+    until_sum_of_ids(target, "recreated", 7).await;
     // Only a switch reads enough of a large table to find this row.
     source.exec(&["INSERT INTO large VALUES (30000)"]).await;
     until("the second cutover", short_wait(), || async {
         (fixture.run(&["cutover", "--yes", "--wait"]).await.code == 0).then_some(())
     })
     .await;
-    let has_all_rows = target.query_bool("SELECT count(*) = 30001 FROM large");
-    assert_eq!(has_all_rows.await, Ok(true));
-    let unused = target.query_bool("SELECT id = 0 FROM unused").await;
-    assert!(unused.is_err(), "{unused:?}");
+    let count = query_strings(target, "SELECT concat(count(*), '') FROM large").await;
+    assert_eq!(count, ["30001"]);
+    assert!(!table_columns(target).await.join(",").contains("unused"));
     target.exec(&["INSERT INTO recreated VALUES (1)"]).await;
-    until_true(source, "SELECT sum(id) = 8 FROM recreated").await;
+    until_sum_of_ids(source, "recreated", 8).await;
     let dir = fixture.complete().await;
     pair.tear_down().await;
     drop(dir);
@@ -359,11 +376,7 @@ async fn objects_that_use_a_retained_table_are_named() {
     source
         .exec(&["DROP TABLE country", "ALTER TABLE bill ADD note int"])
         .await;
-    until("the new column", short_wait(), || async {
-        let has_column = target.query_bool("SELECT count(note) = 0 FROM bill").await;
-        (has_column == Ok(true)).then_some(())
-    })
-    .await;
+    until_column(target, "bill note").await;
     fixture.until_ready("cutover").await;
     fixture.switch("cutover").await;
     target

@@ -386,7 +386,7 @@ pub fn build_plan_among(
     table_schema::reject_mask_leaks(&catalog, spec)?;
     let heaps = HeapLayouts::take_from(&mut catalog);
     let generated = generated_columns::GeneratedColumns::find(&catalog);
-    prepare_canonical_reads(&mut catalog, spec);
+    prepare_canonical_reads(&mut catalog, spec, others);
     let snapshot = reads_snapshot(spec, catalog.log.as_ref());
     let follow = resolve_follow_mode(spec, catalog.log.take(), &mut notes)?;
     let spec = &with_derived_rules(spec, &catalog, others)?;
@@ -492,8 +492,11 @@ fn finish_partitioning(
     Ok(plan)
 }
 
-/// Adapts each source table to the way it is read for the target engine.
-fn prepare_canonical_reads(catalog: &mut Catalog, spec: &JobSpec) {
+/// Adapts each source table to the way it is read for the target engine. The rules of the planned tables
+/// (`others`) have followed renames.
+fn prepare_canonical_reads(catalog: &mut Catalog, spec: &JobSpec, others: &[TablePlan]) {
+    let sources = Vec::from_iter(catalog.tables.iter().map(|table| &table.schema));
+    let spec = &with_planned_rules(spec, others, &sources);
     let (from, to) = (catalog.source.engine, catalog.target.engine);
     for table in &mut catalog.tables {
         mapping::prepare_canonical_read(&mut table.schema, spec, from, to);
