@@ -323,7 +323,11 @@ async fn assert_retained_tables_are_replicated_once_changed(engines: [Engine; 2]
     let urls = (source.url.as_str(), target.url.as_str());
     let fixture = CutoverFixture::start_with(dir, urls, "", &[], &["--drift=apply"]).await;
     source
-        .exec(&["DROP TABLE early", "ALTER TABLE bill ADD first_note int"])
+        .exec(&[
+            "DROP TABLE early",
+            "ALTER TABLE bill ADD first_note int",
+            "UPDATE bill SET first_note = 1",
+        ])
         .await;
     until_column(target, "bill first_note").await;
     fixture.until_ready("cutover").await;
@@ -374,7 +378,11 @@ async fn objects_that_use_a_retained_table_are_named() {
     let urls = (source.url.as_str(), target.url.as_str());
     let fixture = CutoverFixture::start_with(dir, urls, "", &[], &["--drift=apply"]).await;
     source
-        .exec(&["DROP TABLE country", "ALTER TABLE bill ADD note int"])
+        .exec(&[
+            "DROP TABLE country",
+            "ALTER TABLE bill ADD note int",
+            "UPDATE bill SET note = 1",
+        ])
         .await;
     until_column(target, "bill note").await;
     fixture.until_ready("cutover").await;

@@ -69,9 +69,7 @@ pub(crate) fn as_planned_forward(
             },
             unlike: false,
             encoding: None,
-            conversion: count_conversion(table, (source, target))
-                .filter(|_| active == Side::Target)
-                .map(Converter::pack),
+            conversion: count_conversion(table, active, (source, target)).map(Converter::pack),
         });
         let requested = requested_conversion(table, active, (source, target));
         if requested.is_some() || verdict.converter().is_some_and(|it| it.clause().is_some()) {
@@ -106,8 +104,17 @@ fn carried_form(table: &TablePlan, column: &str) -> Option<StoredForm> {
     rule.stored_as.filter(|_| rule.cast_type().is_none())
 }
 
-/// Returns the forward conversion of a column that reverse replication converts to numbers.
-fn count_conversion(table: &TablePlan, (source, target): (&Column, &Column)) -> Option<Converter> {
+/// Returns the forward conversion of a column whose numbers have a unit.
+fn count_conversion(
+    table: &TablePlan,
+    active: Side,
+    (source, target): (&Column, &Column),
+) -> Option<Converter> {
+    if active == Side::Source {
+        source.stored_as?.unit_ns()?;
+        let verdict = table.columns.iter().find(|it| it.column == target.name)?;
+        return verdict.converter();
+    }
     let unit_ns = carried_form(table, &target.name)?.unit_ns()?;
     let verdict = table.columns.iter().find(|it| it.column == source.name)?;
     match verdict.converter()? {
