@@ -83,9 +83,4 @@ async fn clone_and_restore_list_every_difference() {
         .await
         .json();
     assert_differences_are_listed(&source, &restored, &status);
-    // This extension registers its table, but not the sequence of its key.
-    for server in [&target, &restored] {
-        let id = server.sql(DATABASE, "SELECT topology.createtopology('town', 4326)");
-        assert_eq!(id, "2");
-    }
 }

@@ -92,3 +92,21 @@ async fn a_restore_into_another_schema_keeps_newer_settings() {
     let commands = server.sql(DATABASE, "SELECT string_agg(command, ', ') FROM cron.job");
     assert_eq!(commands, "SELECT 2");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_unregistered_sequence_advances_past_the_rows_of_its_table() {
+    // PostGIS 3.3.2 registers the table, but not the sequence of its key.
+    let schema = "CREATE EXTENSION postgis; CREATE EXTENSION postgis_topology;
+        UPDATE pg_extension SET (extconfig, extcondition) = (SELECT array_agg(id), array_agg(filter)
+          FROM unnest(extconfig, extcondition) k(id, filter)
+          WHERE id <> 'topology.topology_id_seq'::regclass) WHERE extname = 'postgis_topology'";
+    let Some((source, target, dir)) = start_servers(schema) else {
+        return;
+    };
+    target.sql(DATABASE, schema);
+    source.sql(DATABASE, "SELECT topology.createtopology('net', 4326)");
+    let (from, to) = (source.url(DATABASE), target.url(DATABASE));
+    Sterna::new(dir.path(), &["clone", &from, &to]).ok().await;
+    let id = target.sql(DATABASE, "SELECT topology.createtopology('town', 4326)");
+    assert_eq!(id, "2");
+}
