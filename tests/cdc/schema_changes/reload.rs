@@ -2,6 +2,7 @@
 //! change. Readers of the target see whole transactions throughout.
 
 use test_support::oracle::row_diff;
+use test_support::processes::fault_hold::FaultHold;
 use test_support::processes::sterna_command::Sterna;
 use test_support::test_env::{Kind, TestEnv};
 use test_support::wait;
@@ -457,4 +458,42 @@ async fn child_of_a_dropped_parent_is_reloaded_once() {
     fixture.until_reloaded().await;
     fixture.target.exec(&["DROP TABLE parent"]).await;
     fixture.complete().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_job_that_reads_the_target_ignores_staging_tables() {
+    const POINT: &str = "join-before-exchange";
+    for kind in [Kind::Sqlite, Kind::Postgres, Kind::Mariadb] {
+        let lab = TestEnv::new(&[kind]).await.expect("available");
+        let source = lab.database(kind, "staged").await;
+        let target = lab.database(kind, "staged_copy").await;
+        let third = lab.database(kind, "staged_third").await;
+        if kind == Kind::Sqlite {
+            source.exec(&["PRAGMA journal_mode = WAL"]).await;
+        }
+        source
+            .exec(&["CREATE TABLE t (id integer PRIMARY KEY, v int)"])
+            .await;
+        lab.follow_until_synced(&source, &target, &[]).await;
+        source.exec(&["ALTER TABLE t RENAME COLUMN v TO w"]).await;
+        let job = || lab.follow(&source, &target, &[]);
+        job().run().await;
+        let hold = FaultHold::new();
+        let mut reloading = job()
+            .args(&["--reload", "t"])
+            .env("STERNA_LOG", "warn")
+            .env("STERNA_FAULT", &hold.at(POINT))
+            .spawn();
+        reloading.wait_output(POINT, WAIT_TIMEOUT).await;
+
+        let copy = lab
+            .clone(&target, &third, &["-o", "json"])
+            .ok()
+            .await
+            .json();
+        let tables = copy["tables"].as_array().expect("a list of tables");
+        assert_eq!(tables.len(), 1, "{kind:?}: {copy:#}");
+        reloading.kill().await;
+        job().args(&["--cancel"]).ok().await;
+    }
 }

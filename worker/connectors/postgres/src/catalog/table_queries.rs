@@ -76,9 +76,11 @@ impl CatalogQueries {
     }
 }
 
-/// Condition on `n.nspname` that excludes the schemas of the system, Sterna and TimescaleDB.
+/// Condition on `n.nspname` that excludes the schemas of the system, Sterna and TimescaleDB. Sterna's
+/// include the staging schemas of reloads.
 pub const USER_SCHEMAS: &str = "n.nspname !~ '^pg_' AND n.nspname <> 'information_schema' AND \
-     n.nspname <> 'sterna' AND n.nspname !~ '^_timescaledb_|^timescaledb_(information|experimental)$'";
+     n.nspname !~ '^sterna(_[0-9a-f]{12}(_[0-9a-f]{8})?(_old|_like)?)?$' AND \
+     n.nspname !~ '^_timescaledb_|^timescaledb_(information|experimental)$'";
 
 /// SQL expression for the array of the OIDs of all hypertables. `query_to_xml` defers parsing, because
 /// the extension's catalog may not exist. The server evaluates it once per statement.
