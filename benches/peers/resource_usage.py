@@ -73,12 +73,19 @@ def directory_kib(directory: pathlib.Path) -> float:
 
 
 def sample_cluster(cluster: Cluster) -> Iterator[tuple[Metric, float]]:
+    # A stream and its connections move between workers, so only their sum is steady.
+    worker_descriptors = 0
     for name, process in sorted(cluster.processes.items()):
         proc = pathlib.Path(f"/proc/{process.pid}")
         # VmRSS also counts pages of the binary, which the kernel loads and evicts as it likes.
         memory_kib = int((proc / "status").read_text().split("RssAnon:")[1].split()[0])
         yield Metric(f"{name} anonymous RSS, MiB", Tolerance.MEMORY_MIB), memory_kib / 1024
-        yield Metric(f"{name} file descriptors", Tolerance.FILE_DESCRIPTORS), len(list((proc / "fd").iterdir()))
+        descriptors = len(list((proc / "fd").iterdir()))
+        if name in cluster.coordinators:
+            yield Metric(f"{name} file descriptors", Tolerance.FILE_DESCRIPTORS), descriptors
+        else:
+            worker_descriptors += descriptors
+    yield Metric("workers' file descriptors", Tolerance.FILE_DESCRIPTORS), worker_descriptors
     for name in (*cluster.processes, "client"):
         yield Metric(f"{name} state directory, KiB", Tolerance.DIRECTORY_KIB), directory_kib(cluster.folder / name)
 

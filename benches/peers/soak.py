@@ -7,7 +7,8 @@ killed, so that their leaks accumulate.
 
 The run fails if an acknowledged transaction is lost, if the dumps of the two sides and of the
 restored backup differ, or if a resource grows by more than its tolerance in resource_usage.py.
-Growth is measured from the second pair of cycles to the last pair, so it needs six cycles.
+The coordinators grow until they keep 100 ended jobs, so the run begins with cycles without pauses
+that fill this history. Growth is measured from the first later pair of cycles to the last pair.
 """
 
 import argparse
@@ -39,6 +40,8 @@ SAMPLE_INTERVAL_SECONDS = 5
 # A killed process stays down for long enough that the others take over its work.
 OUTAGE_SECONDS = 8
 SWITCH_ATTEMPTS_MAX = 12
+# ENDED_JOBS_MAX, plus the jobs that are still running.
+JOBS_TO_FILL_HISTORY = 110
 EVENT_ROWS = 1_000
 TOTAL_ROWS = 100
 RESTORED_DATABASE = "job_restored"
@@ -261,6 +264,17 @@ class Soak:
             job.active = job.inactive
             self.record("switches", f"{job.name}: {job.active.home.name} is active")
 
+    def fill_job_history(self) -> None:
+        """Runs the steps that create jobs, so that the history has the same mix as it will have later."""
+        # The backup follows the switch, because a table that replication creates meanwhile would fail it.
+        steps: list[Callable[[], None]] = [self.back_up_on_cluster, *[self.change_schemas] * 4, self.verify, self.switch]
+        newest = 0
+        while newest < JOBS_TO_FILL_HISTORY:
+            for step in steps:
+                step()
+            newest = self.cluster.status(f"{self.jobs[-1].name}-full")["id"]
+            log(f"the cluster has run {newest} jobs")
+
     def run_cycles(self, seconds: float) -> None:
         # Four of the six schema changes fit into a cycle, so each of them happens on both sides.
         steps: list[Callable[[], None]] = [
@@ -279,10 +293,10 @@ class Soak:
                         raise SystemExit(f"{name} exited with status {process.returncode}")
 
     def check_growth(self) -> None:
-        if len(self.samples) < 6:
-            log("fewer than six cycles: growth is not checked")
+        if len(self.samples) < 4:
+            log("fewer than four cycles: growth is not checked")
             return
-        early, late = (list(itertools.chain(*pair)) for pair in (self.samples[2:4], self.samples[-2:]))
+        early, late = (list(itertools.chain(*pair)) for pair in (self.samples[:2], self.samples[-2:]))
         self.errors += [f"{name} grew" for name in report_growth(early, late)]
 
     def check_data(self, job: Job, writer: threading.Thread) -> None:
@@ -309,11 +323,13 @@ class Soak:
             self.fail("\n".join([f"{database} on {server.home.name} differs from the source", *differences[:20]]))
 
     def run(self, seconds: float) -> None:
+        deadline = time.monotonic() + seconds
         self.start()
+        self.fill_job_history()
         sampler = threading.Thread(target=self.sample, daemon=True)
         sampler.start()
         try:
-            self.run_cycles(seconds)
+            self.run_cycles(deadline - time.monotonic())
         finally:
             self.stop_sampling.set()
             sampler.join()
