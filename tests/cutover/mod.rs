@@ -15,6 +15,7 @@ mod own_objects;
 mod proxy_hooks;
 mod recovery;
 mod rehearsal;
+mod retained_tables;
 mod reverse_values;
 mod schema_mirroring;
 mod tenant_move;

@@ -60,7 +60,8 @@ pub struct JobContextExtension {
     /// The tables that CDC and syncs skip. Workers must not cache them.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub suspended_tables: BTreeSet<TableNo>,
-    /// The tables that reverse replication excludes until they change.
+    /// The tables that reverse replication excludes until they change. Workers must not cache them for
+    /// the job that owns it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub retained_tables: Vec<RetainedTable>,
     /// The DDL baseline that a holder of the snapshot has reported. Workers must not cache it.

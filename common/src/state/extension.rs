@@ -136,6 +136,7 @@ impl State {
             .map(|other| &other.uid)
             .chain(&job.extension.opposite_job);
         let origin = job.source_origin(job.rewrite.is_automatic);
+        let stream = job.stream.and_then(|id| self.job(id));
         JobContextExtension {
             options: JobSpecExtension {
                 overrides: job.rewrite_overrides(),
@@ -150,7 +151,7 @@ impl State {
                     .then(|| main.uid.clone())
             }),
             sync: job.sync_context(),
-            retained_tables: job.alterations.retained_tables.clone(),
+            retained_tables: stream.unwrap_or(job).alterations.retained_tables.clone(),
             suspended_tables: job.skipped_tables().collect(),
             protected_partitions: job.protected_partitions(),
             rewrite_stage: job.rewrite_stage(),

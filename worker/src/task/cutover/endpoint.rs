@@ -5,7 +5,7 @@ use std::time::Duration;
 use common::base::id::TableNo;
 use common::cutover::block_scope::BlockScope;
 use common::cutover::{
-    CutoverTask, HookCall, HookKind, Side, VerificationCoverage, WriteBlockMethod,
+    CutoverOperation, CutoverTask, HookCall, HookKind, Side, VerificationCoverage, WriteBlockMethod,
 };
 use common::engine::server_url::is_host_list;
 use common::plan::preflight_result::Check;
@@ -298,6 +298,25 @@ impl CutoverEndpoint {
         let blocker = self.connector.guardable()?;
         Ok(blocker.findings(&self.work, role).await)
     }
+}
+
+/// Extends the old side's write block to `tables`, which are not in the plan. Methods other than triggers
+/// need no table list.
+pub(super) async fn extend_write_block(
+    ctx: &TaskContext,
+    step: &CutoverTask,
+    tables: Vec<TableSchema>,
+) -> Result<()> {
+    if tables.is_empty() {
+        return Ok(());
+    }
+    let is_enabled = step.act != CutoverOperation::Arm;
+    let mut old = CutoverEndpoint::open(ctx, step, step.to.other())?;
+    if !old.work.stop.is_triggers() {
+        return Ok(());
+    }
+    old.work.tables.extend(tables);
+    old.connector.guardable()?.arm(&old.work, is_enabled).await
 }
 
 /// Installs the write-blocking triggers on the tables that reverse replication has just reloaded.

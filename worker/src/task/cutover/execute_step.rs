@@ -19,8 +19,8 @@ use super::endpoint::{
     CutoverEndpoint, call_hook, group_of, leaves_to_primary, plan_without_dropped,
 };
 use super::{
-    definitions, prechecks, probe, recovery, shard_sequences, shards, unplanned_tables,
-    unrelated_tables,
+    definitions, prechecks, probe, recovery, retained_tables, shard_sequences, shards,
+    unplanned_tables, unrelated_tables,
 };
 use crate::preflight;
 use crate::runtime::progress_meter::WaitOn;
@@ -178,6 +178,7 @@ async fn add_keys(ctx: &TaskContext, step: &CutoverTask, is_sealed: bool) -> Res
 async fn check(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Check>> {
     let mut checks = Box::pin(prechecks::run(ctx, step)).await?;
     checks.extend(Box::pin(inspect::group::check_again(ctx, Some(step))).await?);
+    checks.extend(Box::pin(retained_tables::check(ctx, step)).await?);
     checks.extend(Box::pin(extension_data::check_cutover(ctx, step)).await);
     let (source, target, plan) = (
         ctx.source()?,
@@ -217,6 +218,7 @@ async fn install_blocks(ctx: &TaskContext, step: &CutoverTask) -> Result<Install
     fault_injection::point(Fault::CutoverArmMidway).await?;
     let blocked = old.install_write_block(ctx, step, false).await?;
     Box::pin(unplanned_tables::arm(ctx, step)).await?;
+    Box::pin(retained_tables::arm(ctx, step)).await?;
     // Synchronize sequences now, so that only those that advance later add to the write downtime.
     if let Err(error) = sync_sequences(ctx, step, &old, &new).await {
         tracing::info!(lease = %ctx.lease, %error, "cannot synchronize sequence values in advance; this will be done while writes are blocked");
@@ -328,6 +330,7 @@ async fn finalize_new_side(ctx: &TaskContext, step: &CutoverTask) -> Result<Task
     preflight::blocking_error(&Vec::from_iter(children.into_iter().chain(references)))
         .map_or(Ok(()), Err)?;
     Box::pin(unplanned_tables::settle(ctx, step, &unplanned)).await?;
+    Box::pin(retained_tables::settle(ctx, step)).await?;
     add_keys(ctx, step, true).await?;
     if step.is_first {
         Box::pin(comment_on_postponed_keys(ctx)).await?;

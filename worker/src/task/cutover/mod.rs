@@ -16,6 +16,7 @@ mod new_databases;
 mod prechecks;
 mod probe;
 pub mod recovery;
+mod retained_tables;
 pub(super) mod shard_sequences;
 pub(crate) mod shards;
 mod unplanned_tables;

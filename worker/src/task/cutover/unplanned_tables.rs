@@ -18,7 +18,7 @@ use connector_base::shared::preflight::check_result_builders::format_name_list;
 use connector_base::{Connector, ReadRequest, Result};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::endpoint::{CutoverEndpoint, plan_without_dropped};
+use super::endpoint::{CutoverEndpoint, extend_write_block, plan_without_dropped};
 use crate::preflight;
 use crate::preflight::group::merge::digest_rows;
 use crate::runtime::loaded_job::PlanScope;
@@ -129,20 +129,9 @@ pub(super) async fn find(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Un
     list(&*old.connector, &ctx.job.spec, &plan, old.side).await
 }
 
-/// Extends the old side's write block to `tables`. The other methods need no table list.
 async fn block(ctx: &TaskContext, step: &CutoverTask, tables: &[UnplannedTable]) -> Result<()> {
-    if tables.is_empty() {
-        return Ok(());
-    }
-    let is_enabled = step.act != CutoverOperation::Arm;
-    let mut old = CutoverEndpoint::open(ctx, step, step.to.other())?;
-    if !old.work.stop.is_triggers() {
-        return Ok(());
-    }
-    old.work
-        .tables
-        .extend(tables.iter().map(|it| it.schema.clone()));
-    old.connector.guardable()?.arm(&old.work, is_enabled).await
+    let schemas = tables.iter().map(|it| it.schema.clone());
+    extend_write_block(ctx, step, schemas.collect()).await
 }
 
 /// Extends the write block to the current tables. After `Arming` has done so, the write stop needs no DDL.

@@ -34,20 +34,20 @@ pub async fn record(
     read(database, table, u64::MAX).await
 }
 
-/// Returns the names of the job's retained tables that have changed, among the source's `tables`. Unless
-/// it `reads_all`, it misses changed rows in a table that was and is large.
-pub async fn find_changed(
-    ctx: &TaskContext,
+/// Returns the names of the `tables` that differ from their `recorded` state. It misses changed rows in a
+/// table that had and has more than `rows_max`.
+pub async fn compare(
+    database: &dyn Connector,
+    recorded: &[RetainedTable],
     tables: &[TableSchema],
-    reads_all: bool,
+    rows_max: u64,
 ) -> Result<BTreeSet<String>> {
-    let rows_max = if reads_all { u64::MAX } else { POLLED_ROWS_MAX };
     let mut changed = BTreeSet::new();
-    for before in &ctx.job.extension.retained_tables {
+    for before in recorded {
         let Some(table) = tables.iter().find(|it| it.full_name() == before.name) else {
             continue;
         };
-        let Some(mut now) = read(&*ctx.source()?, table, rows_max).await? else {
+        let Some(mut now) = read(database, table, rows_max).await? else {
             continue;
         };
         if now.rows.rows.min(before.rows.rows) > rows_max {
@@ -57,6 +57,19 @@ pub async fn find_changed(
             changed.insert(now.name);
         }
     }
+    Ok(changed)
+}
+
+/// Returns the names of the job's retained tables that have changed, among the source's `tables`. Unless
+/// it `reads_all`, it misses changed rows in a table that was and is large.
+pub async fn find_changed(
+    ctx: &TaskContext,
+    tables: &[TableSchema],
+    reads_all: bool,
+) -> Result<BTreeSet<String>> {
+    let rows_max = if reads_all { u64::MAX } else { POLLED_ROWS_MAX };
+    let retained = &ctx.job.extension.retained_tables;
+    let changed = compare(&*ctx.source()?, retained, tables, rows_max).await?;
     if changed.is_empty() {
         return Ok(changed);
     }
@@ -66,7 +79,6 @@ pub async fn find_changed(
         std::iter::successors(Some(name.clone()), |it| parents.get(it).cloned()).last()
     };
     let roots = BTreeSet::from_iter(changed.iter().map(root_of));
-    let retained = ctx.job.extension.retained_tables.iter();
-    let names = retained.map(|it| it.name.clone());
+    let names = retained.iter().map(|it| it.name.clone());
     Ok(names.filter(|it| roots.contains(&root_of(it))).collect())
 }
