@@ -91,7 +91,11 @@ async fn sorted_rows(databases: impl IntoIterator<Item = &Database>, sql: &str) 
 }
 
 async fn assert_failback_refused(group: &RunningGroup, cause: &str) {
-    let output = group.run(&["reverse", "--yes", "--wait"]).await;
+    let mut output = group.run(&["reverse", "--yes", "--wait"]).await;
+    // Replication may reach the cause only during the attempt. The next one then names it.
+    if output.stderr.contains("found stale since") {
+        output = group.run(&["reverse", "--yes", "--wait"]).await;
+    }
     assert!(
         output.code != 0 && output.to_string().contains(cause),
         "{output}"
