@@ -47,7 +47,7 @@ async fn check_cross_engine_restore(from: Kind, to: Kind) {
     lab.clone(&hostile.source, &archive, &hostile.exclude_args())
         .ok()
         .await;
-    lab.copy(&archive, &target, &[]).await;
+    lab.copy(&archive, &target, &hostile.accept_args()).await;
     hostile.assert_copied(&target).await;
 }
 

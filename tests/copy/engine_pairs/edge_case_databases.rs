@@ -139,6 +139,12 @@ impl EdgeCaseSource {
     pub fn exclude_args(&self) -> Vec<&str> {
         let globs = self.globs.iter();
         let mut args = Vec::from_iter(globs.flat_map(|glob| ["-x", glob.as_str()]));
+        args.extend(self.accept_args());
+        args
+    }
+
+    pub fn accept_args(&self) -> Vec<&str> {
+        let mut args = Vec::new();
         if self.source.kind == Postgres {
             args.extend(["--accept", "omitted-protection:rls"]);
             args.extend(["--accept", "omitted-rows:contents"]);
