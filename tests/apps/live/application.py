@@ -65,8 +65,9 @@ class Application(ABC):
     job_settings = ""
     job_options: tuple[str, ...] = ()
 
-    def __init__(self, installed: Path, directory: Path) -> None:
+    def __init__(self, installed: Path, directory: Path, port: int) -> None:
         self.installed = installed
+        self.port = port
         self.directory = directory
         self.log = directory / "application.log"
         self.environment = {"PATH": os.environ["PATH"], "HOME": str(directory), "LANG": "C.UTF-8", "TZ": "UTC"}
@@ -121,14 +122,12 @@ class Application(ABC):
 
     @contextmanager
     def serve(self, database: Database) -> Iterator[Browser]:
-        with socket.create_server(("127.0.0.1", 0)) as listener:
-            port = listener.getsockname()[1]
-        with self._process(self.configure(database, port)) as server:
+        with self._process(self.configure(database, self.port)) as server:
             deadline = time.monotonic() + TIMEOUT_SECONDS
-            while not _is_listening(port):
+            while not _is_listening(self.port):
                 assert server.poll() is None and time.monotonic() < deadline, "the application did not start"
                 time.sleep(0.1)
-            yield Browser(port)
+            yield Browser(self.port)
 
 
 def _is_listening(port: int) -> bool:

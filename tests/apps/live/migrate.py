@@ -37,7 +37,8 @@ class Migration:
         self.options = options
         self.directory: Path = options.directory
         (self.directory / "application").mkdir(parents=True)
-        self.application = APPLICATIONS[options.application](options.installed, self.directory / "application")
+        application = APPLICATIONS[options.application]
+        self.application = application(options.installed, self.directory / "application", options.port)
         self.job_file = self.directory / "job.toml"
         self.job_log = self.directory / "job.log"
         self.environment = {**os.environ, "XDG_STATE_HOME": str(self.directory)}
@@ -156,6 +157,7 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("source", type=Database, help="URL of an empty database")
     parser.add_argument("target", type=Database, help="URL of an empty database")
     parser.add_argument("--sterna", default="sterna", help="the program under test")
+    parser.add_argument("--port", type=int, required=True, help="a free port below the ephemeral range")
     parser.add_argument("--installed", type=Path, required=True, help="see tests/servers/applications")
     parser.add_argument("--directory", type=Path, required=True, help="a new directory for files and logs")
     return parser.parse_args()

@@ -4,6 +4,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use test_support::network::ports::free_port;
 use test_support::processes::sterna_command::Sterna;
 use test_support::skip::report_skip;
 use test_support::test_env::{Kind, TestEnv};
@@ -25,9 +26,10 @@ async fn migrate(application: &str, from: Kind) {
         let target = lab.database(Kind::Postgres, application).await;
         let script = format!(
             "exec python3 -B '{DRIVER}' {application} {schema} '{}' '{}' \
-             --installed '{installed}' --directory '{}'",
+             --port {} --installed '{installed}' --directory '{}'",
             source.url,
             target.url,
+            free_port(),
             lab.dir.file(schema)
         );
         let driver = Sterna::shell(lab.dir.path(), &script).spawn();
