@@ -1,5 +1,5 @@
 //! The migration histories of two real applications are deployed under load, half before and half
-//! after a cutover. The tests print the figures for docs/performance.md.
+//! after a cutover. The tests print the figures for docs/internals/testing.md.
 
 use std::process::Stdio;
 use std::time::{Duration, Instant};
