@@ -8,7 +8,8 @@ killed, so that their leaks accumulate.
 The run fails if an acknowledged transaction is lost, if the dumps of the two sides and of the
 restored backup differ, or if a resource grows by more than its tolerance in resource_usage.py.
 The coordinators grow until they keep 100 ended jobs, so the run begins with cycles without pauses
-that fill this history. Growth is measured from the first later pair of cycles to the last pair.
+that fill this history. The next cycle is the first with kills, which move all streams to w1.
+Growth is measured from the following pair of cycles to the last pair.
 """
 
 import argparse
@@ -293,10 +294,10 @@ class Soak:
                         raise SystemExit(f"{name} exited with status {process.returncode}")
 
     def check_growth(self) -> None:
-        if len(self.samples) < 4:
-            log("fewer than four cycles: growth is not checked")
+        if len(self.samples) < 5:
+            log("fewer than five cycles: growth is not checked")
             return
-        early, late = (list(itertools.chain(*pair)) for pair in (self.samples[:2], self.samples[-2:]))
+        early, late = (list(itertools.chain(*pair)) for pair in (self.samples[1:3], self.samples[-2:]))
         self.errors += [f"{name} grew" for name in report_growth(early, late)]
 
     def check_data(self, job: Job, writer: threading.Thread) -> None:
