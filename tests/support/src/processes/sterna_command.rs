@@ -248,14 +248,16 @@ impl SternaProcess {
         }
     }
 
-    /// Returns the peak resident memory so far, in bytes.
+    /// Returns the peak resident memory so far, in bytes, without the pages of the executable. Those
+    /// depend on the build profile and the kernel, and can exceed 70 MiB in a test build.
     pub fn peak_memory(&self) -> u64 {
         let status = read_lossy(Path::new(&format!("/proc/{}/status", self.pid())));
-        let line = status.lines().find(|line| line.starts_with("VmHWM:"));
-        let kib = line.and_then(|line| line.split_whitespace().nth(1));
-        kib.and_then(|kib| kib.parse::<u64>().ok())
-            .unwrap_or_default()
-            * 1024
+        let kib = |field: &str| {
+            let value = status.lines().find_map(|line| line.strip_prefix(field));
+            let number = value.and_then(|value| value.split_whitespace().next()?.parse().ok());
+            number.unwrap_or(0_u64)
+        };
+        kib("VmHWM:").saturating_sub(kib("RssFile:")) * 1024
     }
 }
 
