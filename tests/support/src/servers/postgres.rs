@@ -174,14 +174,19 @@ pub struct PgServer {
 impl PgServer {
     /// Starts a server with additional settings such as `max_prepared_transactions=0`.
     pub fn start(settings: &[&str]) -> PgServer {
-        let dir = format!("sterna-pg-{}-{}", std::process::id(), free_port());
-        PgServer::start_in(std::env::temp_dir().join(dir), settings)
+        PgServer::start_in(std::env::temp_dir().join(new_dir_name()), settings)
     }
 
-    /// Starts a server for many tests. Autovacuum runs rarely, because it would otherwise start a
-    /// process every minute for each leftover test database.
+    /// Starts a server for many tests, in `STERNA_TEST_SHARED_DIR` if that is set.
+    ///
+    /// The tests' databases stay, because `DROP DATABASE` waits for every session of the server,
+    /// including those that other tests stall. Autovacuum runs rarely, because it would otherwise
+    /// start a process every minute for each of these databases.
     pub fn start_shared(settings: &[&str]) -> PgServer {
-        PgServer::start(&[&["autovacuum_naptime=1h"], settings].concat())
+        let parent = std::env::var_os("STERNA_TEST_SHARED_DIR");
+        let parent = parent.map_or_else(std::env::temp_dir, PathBuf::from);
+        let settings = [&["autovacuum_naptime=1h"], settings].concat();
+        PgServer::start_in(parent.join(new_dir_name()), &settings)
     }
 
     /// Starts a server in `dir`, which must be empty or absent and is removed with the server.
@@ -199,8 +204,7 @@ impl PgServer {
 
     /// Starts a server like [`PgServer::start_with_binaries`], with additional settings.
     pub fn start_binaries_with(bin: &Path, settings: &[&str]) -> PgServer {
-        let dir = format!("sterna-pg-{}-{}", std::process::id(), free_port());
-        let dir = std::env::temp_dir().join(dir);
+        let dir = std::env::temp_dir().join(new_dir_name());
         std::fs::create_dir(&dir).expect("writable");
         std::os::unix::fs::symlink(bin, dir.join("bin")).expect("writable");
         run_script(INIT, &dir, &[]);
@@ -215,8 +219,7 @@ impl PgServer {
             report_skip("the servers of tests/servers/extensions are not installed, or need root");
             return None;
         }
-        let dir = format!("srv/sterna-pg-{}-{}", std::process::id(), free_port());
-        let dir = chroot_dir().join(dir);
+        let dir = chroot_dir().join("srv").join(new_dir_name());
         std::fs::create_dir(&dir).expect("writable");
         std::os::unix::fs::symlink("/usr/lib/postgresql/18/bin", dir.join("bin"))
             .expect("writable");
@@ -252,8 +255,7 @@ impl PgServer {
     }
 
     fn standby_with(&self, backup_options: &str, settings: &[&str]) -> PgServer {
-        let dir = format!("sterna-pg-{}-{}", std::process::id(), free_port());
-        let dir = std::env::temp_dir().join(dir);
+        let dir = std::env::temp_dir().join(new_dir_name());
         if let Ok(bin) = self.dir.join("bin").read_link() {
             std::fs::create_dir(&dir).expect("writable");
             std::os::unix::fs::symlink(bin, dir.join("bin")).expect("writable");
@@ -436,6 +438,10 @@ impl Drop for PgServer {
         drop(self.watchdog.stdin.take());
         let _ = self.watchdog.wait();
     }
+}
+
+fn new_dir_name() -> String {
+    format!("sterna-pg-{}-{}", std::process::id(), free_port())
 }
 
 /// Gives a copied data directory a new system identifier, as `pg_createsubscriber` does. Servers
