@@ -397,6 +397,7 @@ fn fixed_bugs_stay_fixed() {
         "postgres postgres follow extension-operators reload cutover",
         "mariadb postgres apply truncate add-column",
         "postgres postgres follow truncate add-column",
+        "postgres postgres follow reload catch-up adopt",
     ];
     let stories = outlines.map(|outline| (outline.replace(' ', "_"), Story::from_outline(outline)));
     assert_stories_pass(stories.into());

@@ -123,13 +123,13 @@ async fn archive_notes(ctx: &TaskContext, completes: bool) -> Result<Notes> {
     Ok(notes)
 }
 
-/// Returns the current plan if the job may leave reloaded tables with keys to validate. Reverse
-/// replication ends by being cancelled.
+/// Returns the current plan if the job may leave reloaded or adopted tables with keys to validate.
+/// Reverse replication ends by being cancelled.
 async fn plan_if_altered(ctx: &TaskContext, work: &ResolveRequest) -> Result<Option<Arc<Plan>>> {
     let spec = &ctx.job.spec;
     let is_due = work.drop_bookkeeping
         && (work.completes || spec.reverse.is_some())
-        && spec.follow == FollowMode::Live
+        && (spec.follow == FollowMode::Live || spec.adopt)
         && spec.reload.is_none()
         && !spec.target.is_archive()
         && ctx
@@ -145,7 +145,7 @@ async fn plan_if_altered(ctx: &TaskContext, work: &ResolveRequest) -> Result<Opt
         .follow_mark(&job.uid)
         .await?
         .unwrap_or_default();
-    if checkpoint.altered.is_empty() && checkpoint.joining.is_none() {
+    if !spec.adopt && checkpoint.altered.is_empty() && checkpoint.joining.is_none() {
         return Ok(None);
     }
     let contexts = &ctx.shared.contexts;

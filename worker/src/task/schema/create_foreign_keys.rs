@@ -70,14 +70,14 @@ pub async fn alter_cutover_keys(
 }
 
 /// Validates the keys that reloads have left NOT VALID on the target of an ending job. The planned keys
-/// of a job that `completes` have had their own tasks.
+/// of a job that `completes` have had their own tasks, unless it adopted them from an earlier job.
 pub async fn validate_reloaded_keys(
     ctx: &TaskContext,
     plan: &Plan,
     completes: bool,
 ) -> Result<Vec<Item>> {
     let mut tables = Vec::from_iter(plan.tables.iter().map(TablePlan::definitions));
-    if completes {
+    if completes && !ctx.job.spec.adopt {
         for table in &mut tables {
             table.target.foreign_keys.clear();
         }
