@@ -67,9 +67,11 @@ pub async fn ensure_target_fits(
     );
     // By name, a renamed column looks like one that is dropped, together with the user's indexes.
     let may_rename = request.tables.iter().any(|table| {
+        let found = stored.find(&table.before);
+        let is_stored = |column: &str| found.is_none_or(|it| it.column(column).is_some());
         table
             .difference
-            .has(|it| matches!(it, TableChange::DropColumn(_)))
+            .has(|it| matches!(it, TableChange::DropColumn(column) if is_stored(column)))
             && table
                 .difference
                 .has(|it| matches!(it, TableChange::AddColumn { .. }))
