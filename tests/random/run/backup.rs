@@ -12,7 +12,7 @@ use super::verdict::Comparison;
 use crate::oracle::application::last_transaction;
 use crate::oracle::dumps::Dump;
 use crate::oracle::report_notes::reported_copy_time;
-use crate::oracle::{Checked, Oracle, optional_tables, query};
+use crate::oracle::{Checked, Oracle, application_model, optional_tables, query};
 use crate::site::{Side, Site};
 use crate::story::{Event, Setup, satisfies};
 
@@ -213,7 +213,14 @@ impl Run<'_> {
                 .await?;
             let writer = self.application.suspend().await;
             writer.check(&site.database, expected.transactions).await?;
-            let restored = Dump::take(&site.database, self.story.from, &dir.join("dump")).await;
+            // Restored tables use InnoDB.
+            let (from, to) = (self.story.from, self.story.to);
+            if self.story.has(Setup::DeferredTable) && from.is_mysql() && from == to {
+                let engine = application_model::basket_engine(self.story);
+                let alter = format!("ALTER TABLE basket {engine}");
+                site.database.exec(&[alter]).await;
+            }
+            let restored = Dump::take(&site.database, from, &dir.join("dump")).await;
             if self.story.has(Setup::WriteAfterRestore) {
                 Box::pin(writer.continue_on_copy(&site.database, expected.transactions)).await?;
             }
