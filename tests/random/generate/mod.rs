@@ -19,7 +19,7 @@ use self::features::{
 };
 use self::transactions::{LabeledSql, random_transaction};
 use crate::known_bugs::KnownBug;
-use crate::story::{Event, Mode, Setup, Stage, Statement, Step, Story};
+use crate::story::{Event, Mode, Setup, Stage, Statement, Step, Story, satisfies};
 
 /// Fault points at which a job is paused while the source is modified. At the points in
 /// [`LATE_FAULT_POINTS`], a plain copy has already reached its final position, so only CDC jobs use
@@ -136,6 +136,13 @@ impl Draft<'_> {
             draft.random = Random(seed.wrapping_mul(0xa076_1d64_78bd_642f));
             draft.add_setups(EXTRA_SETUPS);
             draft.add_extra_events();
+        }
+        // A table that is renamed before planning conflicts with the key names of the table that the
+        // user has created for it. Only the user can resolve that refusal.
+        if satisfies(&draft.story.labels(), "truncate rename-table")
+            && fault_point == "inspect-midway"
+        {
+            "create-midway".clone_into(&mut draft.story.fault_point);
         }
         draft.random = main;
         draft

@@ -29,12 +29,19 @@ pub async fn check(
     (tables, existing): (&[TableSchema], &[TableRef]),
     (from, to): (&EndpointFacts, &EndpointFacts),
 ) -> Option<Check> {
-    let creates = spec.purpose.is_migration() && spec.reload.is_none() && spec.makes_tables();
+    let loads = spec.purpose.is_migration() && spec.reload.is_none() && !spec.has_rows();
     let named = |table| naming::target_table_ref(spec, table, from.engine, to.engine).to_string();
     let own: BTreeSet<String> = tables.iter().map(named).collect();
-    let is_alone = existing
-        .iter()
-        .all(|table| own.contains(&table.to_string()));
+    let existing: BTreeSet<String> = existing.iter().map(TableRef::to_string).collect();
+    // A job that keeps the target's tables still creates the missing ones. A server may store names
+    // in lowercase.
+    let is_created = |name: &String| {
+        spec.makes_tables() || !(existing.contains(name) || existing.contains(&name.to_lowercase()))
+    };
+    let (creates, is_alone) = (
+        loads && own.iter().any(is_created),
+        existing.is_subset(&own),
+    );
     if !creates || spec.target.is_archive() || is_alone {
         return None;
     }
@@ -60,7 +67,8 @@ pub async fn check(
     }
     let plan = schema_drift_and_failures::replan(build_catalog(tables, (from, to)), spec).ok()?;
     let (mut found, mut holders) = (Vec::new(), BTreeSet::new());
-    for table in plan.tables.iter().map(|table| &table.target) {
+    let planned = plan.tables.iter().map(|table| &table.target);
+    for table in planned.filter(|table| is_created(&table.full_name())) {
         for (kind, name) in dialect.shared_names(table, &to.version) {
             if let Some(other) = taken.get(&(&table.schema, (kind, name.clone()))) {
                 let table = table.full_name();
