@@ -486,3 +486,53 @@ async fn reload_does_not_drop_target_only_objects() {
     job.target.exec(&["DROP SCHEMA own CASCADE"]).await;
     job.assert_completes_equal(&APPLY_DRIFT_ARGS).await;
 }
+
+/// SQLite's change reader converts such values itself, so it must know what was accepted.
+#[tokio::test(flavor = "multi_thread")]
+async fn accepted_losses_apply_to_sqlite_changes() {
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
+    let source = lab.database(Kind::Sqlite, "src").await;
+    let target = lab.database(Kind::Postgres, "tgt").await;
+    source
+        .exec(&[
+            "PRAGMA journal_mode = WAL",
+            "CREATE TABLE t (id INTEGER PRIMARY KEY, flag BOOLEAN, body TEXT, code VARCHAR(3))",
+            "INSERT INTO t VALUES (1, 0, 'a', 'abc')",
+        ])
+        .await;
+    let accept = [
+        "--accept=storage-class:t.flag",
+        "--accept=invalid-text:t.body",
+        "--accept=text-length:t.code",
+    ];
+    lab.follow_until_synced(&source, &target, &accept).await;
+    source
+        .exec(&["INSERT INTO t VALUES (2, 3, CAST(X'C328' AS TEXT), 'abcdef')"])
+        .await;
+    lab.follow_until_synced(&source, &target, &accept).await;
+    let converted = "SELECT flag AND body = '\u{fffd}(' AND code = 'abc' FROM t WHERE id = 2";
+    assert_eq!(target.query_bool(converted).await, Ok(true));
+}
+
+/// The target's table still has its former name, and holds the name of the primary key.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_taken_key_name_is_refused_before_tables_are_truncated() {
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
+    let source = lab.database(Kind::Postgres, "src").await;
+    let target = lab.database(Kind::Postgres, "tgt").await;
+    let tables = "CREATE TABLE tag (id int PRIMARY KEY); CREATE TABLE kept AS SELECT 1 AS id";
+    source
+        .exec(&[tables, "ALTER TABLE tag RENAME TO label"])
+        .await;
+    target.exec(&[tables]).await;
+    let args = ["--target-mode=truncate", "--yes"];
+    let refused = lab.clone(&source, &target, &args).run().await;
+    assert!(
+        refused.to_string().contains("name tag_pkey, which table"),
+        "{refused}"
+    );
+    let untouched = "SELECT to_regclass('label') IS NULL FROM kept";
+    assert_eq!(target.query_bool(untouched).await, Ok(true));
+    target.exec(&["ALTER TABLE tag RENAME TO label"]).await;
+    lab.copy(&source, &target, &args).await;
+}

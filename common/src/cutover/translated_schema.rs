@@ -197,6 +197,7 @@ fn invert(table: &TablePlan, known: Option<&TablePlan>) -> TablePlan {
         shaped: rule.as_ref().map(|_| table.source.clone()),
         target: table.source.clone(),
         rule,
+        columns: Vec::new(),
         ..table.source_side()
     }
 }

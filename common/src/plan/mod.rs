@@ -190,13 +190,17 @@ impl TablePlan {
     pub fn definitions(&self) -> TablePlan {
         TablePlan {
             target: self.target.clone(),
+            columns: Vec::new(),
             ..self.source_side()
         }
     }
 
     /// Returns a copy for reading the source's change log. It omits the target's definition and the
-    /// column verdicts, which are most of a plan's size.
+    /// column verdicts, which are most of a plan's size. Verdicts stay if they may tell the reader
+    /// how to convert a value.
     pub fn source_side(&self) -> TablePlan {
+        let mut losses = self.columns.iter().flat_map(|column| &column.losses);
+        let converts = losses.any(|it| it.accepted || it.loss == Loss::StorageClass);
         TablePlan {
             source: self.source.clone(),
             split: self.split.without_bounds(),
@@ -204,7 +208,11 @@ impl TablePlan {
             target: TableSchema::default(),
             form: self.form,
             binary: self.binary,
-            columns: Vec::new(),
+            columns: if converts {
+                self.columns.clone()
+            } else {
+                Vec::new()
+            },
             rule: self.rule.clone(),
         }
     }
