@@ -58,28 +58,10 @@ pub async fn check(
         }
     };
     others.retain(|table| !own.contains(&table.full_name()));
-    let dialect = to.engine.dialect();
-    let mut taken = BTreeMap::new();
-    for other in &others {
-        for part in dialect.shared_names(other, &to.version) {
-            taken.insert((&other.schema, part), other.full_name());
-        }
-    }
     let plan = schema_drift_and_failures::replan(build_catalog(tables, (from, to)), spec).ok()?;
-    let (mut found, mut holders) = (Vec::new(), BTreeSet::new());
     let planned = plan.tables.iter().map(|table| &table.target);
-    for table in planned.filter(|table| is_created(&table.full_name())) {
-        for (kind, name) in dialect.shared_names(table, &to.version) {
-            if let Some(other) = taken.get(&(&table.schema, (kind, name.clone()))) {
-                let table = table.full_name();
-                holders.insert(other.clone());
-                found.push(format!(
-                    "table {table} needs the {kind} name {name}, which table {other} already \
-                     uses"
-                ));
-            }
-        }
-    }
+    let created = planned.filter(|table| is_created(&table.full_name()));
+    let (found, mut holders) = find_conflicts(created, &others, to);
     if found.is_empty() {
         return Some(Check::passed(
             NAME,
@@ -100,6 +82,34 @@ pub async fn check(
     Some(check.fix(format!(
         "-- or, if the conflicting tables are older copies of source tables, {together}"
     )))
+}
+
+/// Returns a description of each conflict, and the tables among `others` that hold the names.
+fn find_conflicts<'a>(
+    created: impl Iterator<Item = &'a TableSchema>,
+    others: &[TableSchema],
+    to: &EndpointFacts,
+) -> (Vec<String>, BTreeSet<String>) {
+    let dialect = to.engine.dialect();
+    let mut taken = BTreeMap::new();
+    for other in others {
+        for part in dialect.shared_names(other, &to.version) {
+            taken.insert((&other.schema, part), other.full_name());
+        }
+    }
+    let (mut found, mut holders) = (Vec::new(), BTreeSet::new());
+    for table in created {
+        for (kind, name) in dialect.shared_names(table, &to.version) {
+            if let Some(other) = taken.get(&(&table.schema, (kind, name.clone()))) {
+                let table = table.full_name();
+                holders.insert(other.clone());
+                found.push(format!(
+                    "table {table} needs the {kind} name {name}, which table {other} already uses"
+                ));
+            }
+        }
+    }
+    (found, holders)
 }
 
 /// Builds the failed check from the descriptions of the conflicts.
