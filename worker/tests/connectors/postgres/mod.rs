@@ -1,6 +1,7 @@
 //! Connector tests specific to PostgreSQL: replication slots, snapshots, TOAST values and
 //! user-defined types.
 
+mod access_rules;
 mod apply;
 mod cdc;
 pub(crate) mod conformance_backend;

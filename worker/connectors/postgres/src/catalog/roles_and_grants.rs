@@ -212,6 +212,9 @@ fn other_objects_query() -> String {
 
 /// Returns the CTEs `o`, the objects that have an owner, and `acl`, their privileges. `rank` puts
 /// containers before their contents, and tables before their sequences.
+///
+/// A relation's name comes from the statement's snapshot, like its table and privileges. `regclass`
+/// uses the newest catalog, and prints the OID of a relation that has been dropped since.
 fn objects_cte(default_schema: &str) -> String {
     format!(
         "o(name, owner, acl, acl_type, tab, relid, rank) AS MATERIALIZED (\
@@ -219,7 +222,8 @@ fn objects_cte(default_schema: &str) -> String {
          WHERE datname = current_database() \
          UNION ALL SELECT 'SCHEMA ' || quote_ident(n.nspname), n.nspowner, n.nspacl, 'n', NULL, NULL, 1 \
          FROM pg_namespace n WHERE {USER_SCHEMAS} AND {} \
-         UNION ALL SELECT CASE c.relkind WHEN 'S' THEN 'SEQUENCE ' ELSE 'TABLE ' END || c.oid::regclass, \
+         UNION ALL SELECT CASE c.relkind WHEN 'S' THEN 'SEQUENCE ' ELSE 'TABLE ' END || \
+         format('%I.%I', n.nspname, c.relname), \
          c.relowner, c.relacl, CASE c.relkind WHEN 'S' THEN 's' ELSE 'r' END, \
          (SELECT concat(nullif(m.nspname, {}) || '.', t.relname) FROM pg_class t JOIN pg_namespace m ON \
          m.oid = t.relnamespace WHERE t.relkind IN ('r', 'p') AND t.oid = CASE c.relkind WHEN 'S' THEN \
