@@ -50,13 +50,20 @@ impl Job {
     }
 
     /// Returns whether the pattern matches a table that the job has planned or has seen created.
-    fn knows_table(&self, pattern: &str) -> bool {
+    pub(super) fn knows_table(&self, pattern: &str) -> bool {
+        self.has_noticed_table(pattern)
+            || !self
+                .planned_tables_matching(&[pattern.to_owned()])
+                .is_empty()
+    }
+
+    /// Returns whether the pattern matches a table that was created after the job was planned.
+    fn has_noticed_table(&self, pattern: &str) -> bool {
         let spec = JobSpec {
             include: vec![pattern.to_owned()],
             ..self.spec.clone()
         };
-        !self.planned_tables_matching(&spec.include).is_empty()
-            || self.apart.newcomers.iter().any(|it| spec.chooses(it))
+        self.apart.newcomers.iter().any(|it| spec.chooses(it))
     }
 
     fn set_group(&mut self, group: &GroupMember) {
@@ -209,6 +216,7 @@ impl State {
     }
 
     /// Reloads each table in the members that have it. All members look for a table that none knows.
+    /// Those that replicate also look for a new table, because they notice it at different times.
     pub(super) fn reload_group(
         &mut self,
         name: &str,
@@ -219,12 +227,15 @@ impl State {
         });
         let mut tables = BTreeMap::<JobId, Vec<String>>::new();
         for pattern in patterns {
+            let stream = |id: &JobId| self.stream_of(*id).map_or(&self.jobs[id], |(_, it)| it);
+            let is_new = members
+                .iter()
+                .any(|id| stream(id).has_noticed_table(pattern));
             let mut owners = members.clone();
             owners.retain(|id| {
                 self.jobs[id].knows_table(pattern)
-                    || self
-                        .stream_of(*id)
-                        .is_some_and(|(_, it)| it.knows_table(pattern))
+                    || stream(id).knows_table(pattern)
+                    || (is_new && stream(id).phase == Phase::Following)
             });
             if owners.is_empty() {
                 owners.clone_from(&members);

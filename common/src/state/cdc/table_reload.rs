@@ -354,13 +354,17 @@ impl State {
         }
         job.reloads_failed += 1;
         let altered = failure.code == Code::SchemaDrift && job.spec.drift == DriftMode::Apply;
+        // The members of a group look for a new table that only some of them may have.
+        let is_absent = failure.code == Code::NoTableMatches
+            && job.group().is_some()
+            && !patterns.iter().any(|it| job.knows_table(it));
         if job.alterations.has_vanished_table {
             // The remaining new tables are queued automatically.
             let (_, planned) = job.split_added(&patterns);
             job.record_reload_event(ReloadEvent::Queued(planned));
         } else if altered && job.reloads_failed < RELOADS_IN_A_ROW_MAX {
             job.record_reload_event(ReloadEvent::Queued(patterns));
-        } else {
+        } else if !is_absent {
             job.record_reload_event(ReloadEvent::Failed(tables, failure));
         }
         let failure = failure.clone();

@@ -1,11 +1,12 @@
 //! Job groups in the cutover simulation. Each member has its own two databases, which fail
 //! independently, and all share the hooks.
 
-use common::base::error_code::Code;
+use common::base::error_code::{Code, ErrorClass, Failure};
 use common::base::id::{JobId, JobUid};
 use common::base::limits::ENDED_JOBS_MAX;
 use common::cutover::{CutoverOperation, Hook, HookKind, HookRun, Side, WriteBlockMethod};
-use common::protocol::task::TaskKind;
+use common::protocol::lease::{Lease, WorkUnit};
+use common::protocol::task::{TaskKind, TaskResult};
 use common::spec::group::{DatabaseSelection, GroupKind, GroupMember, ShardMap, ShardMethod};
 use common::spec::job::{Endpoint, JobSpec, JobSpecExtension};
 use common::state::{
@@ -326,6 +327,64 @@ fn one_refusal_leaves_all_members_unchanged() {
     assert!(world.apply_extended(reload.clone()).is_err());
     world.until_all(|job| job.phase == Phase::Following);
     assert_eq!(world.apply_extended(reload), Ok(Applied::Done));
+}
+
+/// Returns the lease of the task that a worker runs for job `id`.
+fn task_lease(world: &CutoverWorld, id: JobId) -> Option<Lease> {
+    let (no, task) = world.model.state.job(id)?.leased_tasks().next()?;
+    Some(Lease {
+        job: id,
+        unit: WorkUnit::Task(no),
+        epoch: task.epoch,
+    })
+}
+
+#[test]
+fn all_members_look_for_a_table_that_one_has_noticed() {
+    let mut world = CutoverWorld::with_server_group();
+    world.until_all(|job| job.leased_tasks().any(|(_, task)| task.kind.is_endless()));
+    let lease = task_lease(&world, JOB).expect("a CDC task");
+    let job = world.model.state.job(JOB).expect("a job");
+    let mut checkpoint = job.followed.clone().expect("a checkpoint");
+    checkpoint.apart.newcomers.insert("newer".to_owned());
+    let result = TaskResult::Followed(Box::new(checkpoint));
+    let noticed = world.model.apply(Command::RecordTask { lease, result });
+    noticed.expect("the lease is current");
+    let reload = ExtendedCommand::ReloadGroup {
+        name: "shop".to_owned(),
+        tables: vec!["newer".to_owned()],
+    };
+    assert_eq!(world.apply_extended(reload), Ok(Applied::Done));
+
+    // No source has the table any more. That is a failure only where it was seen.
+    for member in world.members() {
+        let (reload, _) = world.model.state.reload_of(member).expect("a reload");
+        world.model.tick();
+        let lease = task_lease(&world, reload).expect("an inspection");
+        let failed = world.model.apply(Command::RecordFailed {
+            lease,
+            class: ErrorClass::Permanent,
+            failure: Failure::new(Code::NoTableMatches, "no table matches"),
+        });
+        failed.expect("the lease is current");
+    }
+    world.run_until("the reloads to end", |world| {
+        let has_ended = |id| world.model.state.reload_of(id).is_none();
+        world.members().into_iter().all(has_ended)
+    });
+    let has_failed = |id| {
+        !world
+            .model
+            .state
+            .job(id)
+            .expect("a job")
+            .not_reloaded
+            .is_empty()
+    };
+    assert_eq!(
+        Vec::from_iter(world.members().into_iter().map(has_failed)),
+        [true, false, false]
+    );
 }
 
 #[test]
