@@ -100,6 +100,44 @@ async fn copied_added_and_reloaded_objects_have_the_access_of_the_source() {
     assert_eq!(server.sql("copy", "SET ROLE anon; TABLE profile"), "anon");
 }
 
+/// Makes an inspection wait between the tables and their row-level security until `coupon` is gone.
+const DELAY: &str = "ALTER FUNCTION pg_catalog.pg_get_viewdef(oid) RENAME TO view_definition;
+    CREATE FUNCTION pg_catalog.pg_get_viewdef(id oid) RETURNS text LANGUAGE plpgsql AS $$ BEGIN
+    WHILE EXISTS (SELECT FROM pg_class WHERE relname = 'coupon') LOOP PERFORM pg_sleep(0.01); END LOOP;
+    RETURN view_definition(id); END $$";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn table_that_is_dropped_during_an_inspection_keeps_its_row_security() {
+    let (server, dir) = (start_server(), TestDir::new());
+    let (source, target) = (admin_url(&server, "shop"), open_database(&server, "copy"));
+    let sql = |sql| server.sql("shop", sql);
+    sql("SET ROLE admin; CREATE TABLE coupon (id int PRIMARY KEY)");
+    let follow = || clone(&dir, &source, &target).args(&["--follow", "--drift", "apply"]);
+    let mut job = follow().spawn();
+    job.wait_output("in sync", short_wait()).await;
+    sql("ALTER TABLE coupon ENABLE ROW LEVEL SECURITY");
+    let secured = "SELECT relrowsecurity FROM pg_class WHERE relname = 'coupon'";
+    until("row-level security", short_wait(), || async {
+        (server.sql("copy", secured) == "t").then_some(())
+    })
+    .await;
+
+    sql(DELAY);
+    sql("REVOKE SELECT ON secret FROM staff");
+    let waiting = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
+    let is_waiting = || async { (sql(waiting) != "0").then_some(()) };
+    until("an inspection", short_wait(), is_waiting).await;
+    sql("DROP TABLE coupon; ALTER TABLE secret ENABLE ROW LEVEL SECURITY");
+    until("the inspection to take effect", short_wait(), || async {
+        (server.sql("copy", &secured.replace("coupon", "secret")) == "t").then_some(())
+    })
+    .await;
+    job.signal("INT");
+    job.finish(short_wait()).await;
+    follow().args(&["--complete"]).ok().await;
+    assert_eq!(server.sql("copy", secured), "t");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn restores_and_other_engines_withhold_default_privileges() {
     let (server, dir) = (start_server(), TestDir::new());

@@ -11,7 +11,7 @@ use super::SchemaObject;
 use super::access_control::{AccessKind, AccessRule, PUBLIC};
 use super::access_limits::{AccessLimits, Securable, source_grant};
 use crate::cdc::refresh_planned_objects::former_objects;
-use crate::plan::Plan;
+use crate::plan::{Plan, TablePlan};
 use crate::spec::job::JobSpec;
 
 /// An object, a role and a privilege, as SQL names them.
@@ -69,31 +69,37 @@ impl SharedAccess {
         statements
     }
 
+    /// Returns the full source names of the tables on which the job has enabled row-level security
+    /// during CDC.
+    pub fn secured_tables(&self, plan: &Plan) -> BTreeSet<String> {
+        let is_secured = |table: &&TablePlan| self.secured.contains(&target_name(plan, table));
+        let tables = plan.tables.iter().filter(is_secured);
+        tables.map(|table| table.source.full_name()).collect()
+    }
+
     /// Returns the statements for the row-level security that the plan does not have, given the
-    /// current `objects` of source and target, and the full names of the source's `tables`.
+    /// current `objects` of source and target. It is disabled only on the source tables in `opened`.
     pub fn update_row_security(
         &mut self,
         plan: &Plan,
         spec: &JobSpec,
-        tables: &BTreeSet<String>,
+        opened: &BTreeSet<String>,
         objects: [&[SchemaObject]; 2],
     ) -> Vec<String> {
         let [planned, current, existing] = [former_objects(plan), objects[0], objects[1]]
             .map(|objects| AccessLimits::default().with_row_security(objects, spec));
-        let (lexis, mut statements) = (&plan.target.engine.facts().lexis, Vec::new());
+        let mut statements = Vec::new();
         for table in &plan.tables {
-            if !tables.contains(&table.source.full_name())
-                || planned.has_row_security(&table.target)
-            {
+            if planned.has_row_security(&table.target) {
                 continue;
             }
-            let parts = table.target.schema.iter().chain([&table.target.name]);
-            let name = Vec::from_iter(parts.map(|part| lexis.quoted(part))).join(".");
+            let name = target_name(plan, table);
             let action = if current.has_row_security(&table.source) {
                 let is_open = !existing.has_row_security(&table.target);
                 (is_open && self.secured.insert(name.clone())).then_some("ENABLE")
             } else {
-                self.secured.remove(&name).then_some("DISABLE")
+                let is_opened = opened.contains(&table.source.full_name());
+                (is_opened && self.secured.remove(&name)).then_some("DISABLE")
             };
             statements.extend(
                 action.map(|action| format!("ALTER TABLE {name} {action} ROW LEVEL SECURITY")),
@@ -101,6 +107,13 @@ impl SharedAccess {
         }
         statements
     }
+}
+
+/// Returns the name of the target table in SQL.
+fn target_name(plan: &Plan, table: &TablePlan) -> String {
+    let lexis = &plan.target.engine.facts().lexis;
+    let parts = table.target.schema.iter().chain([&table.target.name]);
+    Vec::from_iter(parts.map(|part| lexis.quoted(part))).join(".")
 }
 
 /// Returns the privileges among the target's `rules` that concern a table or a planned object.

@@ -12,7 +12,7 @@ use common::schema::restricted_objects::SECRET_PLACEHOLDER;
 use common::schema::{ObjectStage, SchemaObject, TableSchema};
 use common::spec::job::TargetMode;
 use common::transform::table_schema::rename_object_schemas;
-use connector_base::{DdlRequest, Result, Role};
+use connector_base::{DdlRequest, Inspection, Result, Role};
 
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
@@ -106,12 +106,7 @@ pub async fn disabled_row_security(ctx: &TaskContext) -> Result<Vec<SchemaObject
         return Ok(Vec::new());
     }
     let source = ctx.source()?.inspect(Role::Source, spec).await?;
-    let limits = AccessLimits::default().with_row_security(&source.objects, spec);
-    let open = source
-        .tables
-        .iter()
-        .filter(|table| !limits.has_row_security(table));
-    let open = BTreeSet::from_iter(open.map(TableSchema::full_name));
+    let open = tables_without_row_security(ctx, &source, |_| true).await?;
     let tables = plan
         .tables
         .iter()
@@ -119,6 +114,26 @@ pub async fn disabled_row_security(ctx: &TaskContext) -> Result<Vec<SchemaObject
     Ok(tables
         .filter_map(|table| removals.remove(&table.target.full_name()))
         .collect())
+}
+
+/// Returns the full names of the selected tables that exist on the source without row-level security.
+pub(super) async fn tables_without_row_security(
+    ctx: &TaskContext,
+    source: &Inspection,
+    is_selected: impl Fn(&String) -> bool,
+) -> Result<BTreeSet<String>> {
+    let spec = &ctx.job.spec;
+    let limits = AccessLimits::default().with_row_security(&source.objects, spec);
+    let open = { source.tables.iter() }.filter(|table| !limits.has_row_security(table));
+    let mut open = BTreeSet::from_iter(open.map(TableSchema::full_name));
+    open.retain(is_selected);
+    if open.is_empty() {
+        return Ok(open);
+    }
+    // An inspection reads the objects after the tables, so a table that was dropped or renamed in
+    // between appears to have lost its row-level security.
+    let existing = ctx.source()?.source_tables(spec).await?;
+    Ok(&open & &BTreeSet::from_iter(existing.iter().map(TableSchema::full_name)))
 }
 
 async fn read_limits(ctx: &TaskContext, work: &DdlRequest) -> Result<AccessLimits> {

@@ -14,14 +14,15 @@ use common::cdc::{Checkpoint, FollowMode};
 use common::cutover::mirrored_objects::{restricts_rows, track_created, with_renamed_tables};
 use common::plan::Plan;
 use common::protocol::task::TaskKind;
+use common::schema::SchemaObject;
 use common::schema::access_changes::{SharedAccess, bare_name};
 use common::schema::access_control::{AccessKind, AccessRule, rules_for_job};
-use common::schema::{SchemaObject, TableSchema};
 use connector_base::api::access_control::{AccessMode, AccessRequest};
 use connector_base::api::change_stream_and_applier::SAVED_ACCESS_LANE;
 use connector_base::{Error, Inspection, Result, Role, TargetApplier};
 use serde::{Deserialize, Serialize};
 
+use super::restricted_ddl::tables_without_row_security;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::lane_session;
 use crate::task::row_scope;
@@ -182,13 +183,14 @@ pub async fn replicate_restrictions(
     let plan = ctx.altered_plan(&checkpoint.altered).await?;
     let mut row = AccessRow::open(ctx).await?;
     let shared = &mut row.access.shared;
-    let tables = BTreeSet::from_iter(source.tables.iter().map(TableSchema::full_name));
+    let secured = shared.secured_tables(&plan);
+    let opened = tables_without_row_security(ctx, source, |name| secured.contains(name)).await?;
     let (target, spec, mut existing) = (ctx.target()?, &ctx.job.spec, Vec::new());
     if source.objects.iter().any(|it| restricts_rows(&it.kind)) {
         existing = target.inspect(Role::Source, spec).await?.objects;
     }
     let mut statements =
-        shared.update_row_security(&plan, spec, &tables, [&source.objects, &existing]);
+        shared.update_row_security(&plan, spec, &opened, [&source.objects, &existing]);
     let required = statements.len();
     statements.extend(update_privileges(ctx, &plan, &mut row.access).await?);
     if !statements.is_empty() {
