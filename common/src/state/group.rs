@@ -216,7 +216,7 @@ impl State {
     }
 
     /// Reloads each table in the members that have it. All members look for a table that none knows.
-    /// Those that replicate also look for a new table, because they notice it at different times.
+    /// Those that can add a table also look for a new one, because they notice it at different times.
     pub(super) fn reload_group(
         &mut self,
         name: &str,
@@ -233,9 +233,11 @@ impl State {
                 .any(|id| stream(id).has_noticed_table(pattern));
             let mut owners = members.clone();
             owners.retain(|id| {
+                let stream = stream(id);
+                let can_add = stream.phase == Phase::Following && !stream.spec.has_fixed_tables();
                 self.jobs[id].knows_table(pattern)
-                    || stream(id).knows_table(pattern)
-                    || (is_new && stream(id).phase == Phase::Following)
+                    || stream.knows_table(pattern)
+                    || (is_new && can_add)
             });
             if owners.is_empty() {
                 owners.clone_from(&members);

@@ -339,13 +339,18 @@ fn task_lease(world: &CutoverWorld, id: JobId) -> Option<Lease> {
     })
 }
 
-#[test]
-fn all_members_look_for_a_table_that_one_has_noticed() {
-    let mut world = CutoverWorld::with_server_group();
-    world.until_all(|job| job.leased_tasks().any(|(_, task)| task.kind.is_endless()));
-    let lease = task_lease(&world, JOB).expect("a CDC task");
-    let job = world.model.state.job(JOB).expect("a job");
-    let mut checkpoint = job.followed.clone().expect("a checkpoint");
+/// Lets the job `stream` notice a new table, and then reloads that table in the whole group.
+fn reload_new_table(world: &mut CutoverWorld, stream: JobId) {
+    world.run_until("CDC", |world| {
+        let job = world.model.state.job(stream).expect("a job");
+        job.leased_tasks().any(|(_, task)| task.kind.is_endless())
+    });
+    let lease = task_lease(world, stream).expect("a CDC task");
+    let job = world.model.state.job(stream).expect("a job");
+    let mut checkpoint = job.followed.clone().unwrap_or_default();
+    if job.followed.is_none() {
+        checkpoint.position = job.secured.clone().expect("a start position").position;
+    }
     checkpoint.apart.newcomers.insert("newer".to_owned());
     let result = TaskResult::Followed(Box::new(checkpoint));
     let noticed = world.model.apply(Command::RecordTask { lease, result });
@@ -355,6 +360,36 @@ fn all_members_look_for_a_table_that_one_has_noticed() {
         tables: vec!["newer".to_owned()],
     };
     assert_eq!(world.apply_extended(reload), Ok(Applied::Done));
+}
+
+#[test]
+fn a_member_with_fixed_tables_does_not_prevent_the_reload_of_a_new_table() {
+    let stop = WriteBlockMethod::Triggers;
+    let mut world = CutoverWorld::without_jobs(1, InjectedBug::None);
+    // Reverse replication cannot mirror the schema of a plan with sequential phases.
+    for (names, is_sequential) in [(&MEMBERS[..2], false), (&MEMBERS, true)] {
+        world.model.sequential_phases = is_sequential;
+        let submitted = world.submit_group(names, &server(), &stop);
+        submitted.expect("a new database");
+        world.until_all(|job| job.phase == Phase::Following);
+    }
+    world.switch_group().expect("all members replicate");
+    world.until_all_at(CutoverStep::Done);
+    let stream = |id| world.model.state.stream_of(id).expect("a stream").0;
+    let streams = Vec::from_iter(world.members().into_iter().map(stream));
+
+    reload_new_table(&mut world, streams[0]);
+    let reloads = |id: &JobId| world.model.state.reload_of(*id).is_some();
+    assert_eq!(
+        Vec::from_iter(streams.iter().map(reloads)),
+        [true, true, false]
+    );
+}
+
+#[test]
+fn all_members_look_for_a_table_that_one_has_noticed() {
+    let mut world = CutoverWorld::with_server_group();
+    reload_new_table(&mut world, JOB);
 
     // No source has the table any more. That is a failure only where it was seen.
     for member in world.members() {
