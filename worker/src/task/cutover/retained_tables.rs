@@ -74,7 +74,8 @@ pub(super) async fn check(ctx: &TaskContext, step: &CutoverTask) -> Result<Optio
     let check = Check::failed(CHECK, retained.old.work.end, Code::CutoverRefused, found)
         .means("they are read while writes are blocked, to prove that they are unchanged")
         .fix(format!(
-            "-- drop these tables on the {}, or raise `cutover.max_write_stop`",
+            "-- raise `cutover.max_write_stop`; drop a table on the {} only if no application has \
+             written to it since the last switch, because it holds the only copy of such writes",
             retained.old.side
         ));
     Ok(Some(check))
