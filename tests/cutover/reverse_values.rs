@@ -192,3 +192,33 @@ async fn a_copy_continues_the_time_notation_of_existing_sqlite_tables() {
     let expected = "2024-01-01 10:00:00.123450 10:00:00.500000 2024-01-01 10:00:00.12";
     assert_eq!(query_strings(&target, row).await, [expected]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sqlite_keeps_its_values_with_accepted_losses_through_a_resync_and_a_failback() {
+    let env = TestEnv::new(&[Kind::Sqlite, Kind::Postgres])
+        .await
+        .expect("available");
+    let source = env.database(Kind::Sqlite, "src").await;
+    let target = env.database(Kind::Postgres, "tgt").await;
+    source
+        .script(
+            "PRAGMA journal_mode = WAL; CREATE TABLE t (id integer PRIMARY KEY, n integer, body text)",
+        )
+        .await;
+    let urls = (source.url.as_str(), target.url.as_str());
+    let accept = ["--accept=storage-class:t.n", "--accept=invalid-text:t.body"];
+    let job = CutoverFixture::start_with(TestDir::new(), urls, "", &[], &accept).await;
+    source
+        .script("INSERT INTO t VALUES (1, '12abc', CAST(X'C328' AS text))")
+        .await;
+    job.switch("cutover").await;
+    job.until_ready("reverse").await;
+    job.run(&["resync"]).await.expect_ok();
+    target.script("INSERT INTO t VALUES (2, 7, 'a')").await;
+    let rows = "SELECT printf('%s %s', n, hex(body)) FROM t ORDER BY id";
+    until_rows(&source, rows, &["12abc C328", "7 61"]).await;
+    job.until_ready("reverse").await;
+    job.switch("reverse").await;
+    assert_eq!(query_strings(&source, rows).await, ["12abc C328", "7 61"]);
+    job.complete().await;
+}

@@ -7,11 +7,13 @@ use std::time::Duration;
 
 use common::base::error_code::{Code, ErrorClass};
 use common::plan::TablePlan;
+use common::plan::data_loss::{Loss, PossibleLoss};
 use common::plan::scope::TableScope;
 use common::row::batch::RowBatch;
 use common::row::digest::{Digest, RowHasher};
 use common::schema::{CanonicalType, CellForm, Column, Engine, KeyBound, KeyRange};
 use common::spec::job::JobPurpose;
+use common::spec::job::JobSpec;
 use common::throttle::MonitoredSide;
 use common::transform::OriginalValues;
 use common::verify::checksum::{CellEncoding, RowChecksummer, RowHashes, cell_encoding};
@@ -505,6 +507,7 @@ pub(crate) fn target_read_request(
     let spec = &ctx.job.spec;
     let engines = (spec.source.engine(), spec.target.engine());
     let mut request = ReadRequest::target(table);
+    request.losses = former_source_losses(spec, table);
     let names = columns.iter().map(|name| target_name(table, name));
     request.key = names.collect();
     let convert = |(column, literal): (&String, &String)| {
@@ -518,6 +521,25 @@ pub(crate) fn target_read_request(
     };
     request.ranges = ranges.iter().map(range).collect();
     request
+}
+
+/// Returns the losses with which reverse replication reads the former source, which still has its
+/// original values in the columns with an accepted loss.
+fn former_source_losses(spec: &JobSpec, table: &TablePlan) -> Vec<Vec<PossibleLoss>> {
+    let name = table.source.full_name();
+    let mut unlike = Vec::from_iter(spec.reverse.iter().flat_map(|it| &it.unlike));
+    unlike.retain(|(table, _)| *table == name);
+    if unlike.is_empty() {
+        return Vec::new();
+    }
+    // With `TypeCast`, a reader does not enforce size limits, as on any other target.
+    let losses = [Loss::StorageClass, Loss::InvalidText, Loss::TypeCast];
+    let of_columns = table.rows().copied_columns().map(|row| {
+        let source = table.source_name(&row.name);
+        let accepted = unlike.iter().any(|(_, column)| *column == source);
+        losses.map(|loss| PossibleLoss { loss, accepted }).to_vec()
+    });
+    of_columns.collect()
 }
 
 /// Converts a source key bound to the target's notation, which for SQLite starts with the storage

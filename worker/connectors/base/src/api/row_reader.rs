@@ -81,7 +81,7 @@ pub struct ReadRequest {
     pub key: Vec<String>,
     pub ranges: Vec<KeyRange>,
     /// The possible data losses that the plan lists for each copied source column, in order. Empty
-    /// when reading the target.
+    /// when reading the target, unless it is a former source that has values with accepted losses.
     pub losses: Vec<Vec<PossibleLoss>>,
     /// Whether to read all rows in one snapshot with a known log position. Required for keyless
     /// tables, on which replaying a change is not idempotent.
