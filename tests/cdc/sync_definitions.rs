@@ -88,6 +88,29 @@ async fn adoption_completes_an_unfinished_target() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn completion_validates_the_keys_that_the_source_has_validated_since() {
+    let keys = "ALTER TABLE bill ADD CONSTRAINT checked FOREIGN KEY (v) REFERENCES payer NOT VALID, \
+        ADD CONSTRAINT unchecked FOREIGN KEY (id) REFERENCES payer NOT VALID";
+    for options in [&["--resync"][..], &[]] {
+        let (lab, source, target) = databases(Kind::Postgres).await;
+        source.exec(&[PAYER, BILL, keys]).await;
+        if !options.is_empty() {
+            target.exec(&[PAYER, BILL, keys]).await;
+        }
+        lab.follow_until_synced(&source, &target, options).await;
+        source
+            .exec(&["ALTER TABLE bill VALIDATE CONSTRAINT checked"])
+            .await;
+        lab.follow(&source, &target, &["--complete"]).ok().await;
+        let conditions = [
+            "convalidated FROM pg_constraint WHERE conname = 'checked'",
+            "NOT convalidated FROM pg_constraint WHERE conname = 'unchecked'",
+        ];
+        assert_all(&target, &conditions).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn resync_restores_lost_definitions() {
     for kind in [Kind::Postgres, Kind::Sqlite] {
         let (lab, source, target) = databases(kind).await;

@@ -16,7 +16,7 @@ use crate::runtime::loaded_job::PlanScope;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::incremental_backup;
 use crate::task::cutover::{shard_sequences, shards};
-use crate::task::schema::create_foreign_keys::validate_reloaded_keys;
+use crate::task::schema::create_foreign_keys::{has_unvalidated_keys, validate_reloaded_keys};
 use crate::task::schema::{create_objects, existing_objects};
 
 pub async fn run(
@@ -123,7 +123,7 @@ async fn archive_notes(ctx: &TaskContext, completes: bool) -> Result<Notes> {
     Ok(notes)
 }
 
-/// Returns the current plan if the job may leave reloaded or adopted tables with keys to validate.
+/// Returns the current plan if the job may leave keys to validate, as a reload or an adoption does.
 /// Reverse replication ends by being cancelled.
 async fn plan_if_altered(ctx: &TaskContext, work: &ResolveRequest) -> Result<Option<Arc<Plan>>> {
     let spec = &ctx.job.spec;
@@ -145,14 +145,17 @@ async fn plan_if_altered(ctx: &TaskContext, work: &ResolveRequest) -> Result<Opt
         .follow_mark(&job.uid)
         .await?
         .unwrap_or_default();
-    if !spec.adopt && checkpoint.altered.is_empty() && checkpoint.joining.is_none() {
+    let has_other_tables =
+        spec.adopt || !checkpoint.altered.is_empty() || checkpoint.joining.is_some();
+    if !has_other_tables && !work.completes {
         return Ok(None);
     }
     let contexts = &ctx.shared.contexts;
     let whole = contexts
         .get(ctx.lease.job, &job.uid, job.revision, &PlanScope::Whole)
         .await?;
-    Ok(whole.with_altered(&checkpoint.altered).plan)
+    let plan = whole.with_altered(&checkpoint.altered).plan;
+    Ok(plan.filter(|plan| has_other_tables || has_unvalidated_keys(plan)))
 }
 
 /// Reports which of the fenced partitions are committed. A transaction that was only held open may

@@ -20,6 +20,7 @@ use crate::stored_tables::TargetTables;
 use crate::task::verify::schema_check;
 
 pub const CONSTRAINT_COMMENT: &str = "comment on constraint";
+const NOT_VALID: &str = " NOT VALID";
 
 /// Runs a foreign key task or a batch of them, and returns the result for each table.
 pub async fn run(ctx: &TaskContext, kind: &TaskKind) -> Result<Vec<TaskResult>> {
@@ -70,16 +71,25 @@ pub async fn alter_cutover_keys(
 }
 
 /// Validates the keys that reloads have left NOT VALID on the target of an ending job. The planned keys
-/// of a job that `completes` have had their own tasks, unless it adopted them from an earlier job.
+/// of a job that `completes` have had their own tasks, unless it adopted them from an earlier job or
+/// the source has validated them since.
 pub async fn validate_reloaded_keys(
     ctx: &TaskContext,
     plan: &Plan,
     completes: bool,
 ) -> Result<Vec<Item>> {
     let mut tables = Vec::from_iter(plan.tables.iter().map(TablePlan::definitions));
-    if completes && !ctx.job.spec.adopt {
+    if completes {
+        let valid = Box::pin(valid_source_keys(ctx, plan)).await;
         for table in &mut tables {
-            table.target.foreign_keys.clear();
+            let name = table.source.full_name();
+            table.target.foreign_keys.retain_mut(|key| {
+                let is_due = is_not_valid(key) && valid.contains(&(name.clone(), key.name.clone()));
+                if let Some(native) = key.native.as_mut().filter(|_| is_due) {
+                    native.truncate(native.len() - NOT_VALID.len());
+                }
+                is_due || ctx.job.spec.adopt
+            });
         }
     }
     let members = (0u32..).map(TableNo).take(tables.len());
@@ -107,6 +117,36 @@ pub async fn validate_reloaded_keys(
         }
         validated => validated.map(|()| Vec::new()),
     }
+}
+
+fn is_not_valid(key: &ForeignKey) -> bool {
+    key.native
+        .as_ref()
+        .is_some_and(|it| it.ends_with(NOT_VALID))
+}
+
+/// Returns whether a key is planned as NOT VALID on the target.
+pub fn has_unvalidated_keys(plan: &Plan) -> bool {
+    let mut keys = plan.tables.iter().flat_map(|it| &it.target.foreign_keys);
+    keys.any(is_not_valid)
+}
+
+/// Returns the table and name of each key that is valid on the source now, if the plan has others.
+/// A job may complete without its source.
+async fn valid_source_keys(ctx: &TaskContext, plan: &Plan) -> BTreeSet<(String, String)> {
+    let mut valid = BTreeSet::new();
+    if !has_unvalidated_keys(plan) {
+        return valid;
+    }
+    let read = async { ctx.source()?.source_tables(&ctx.job.spec).await };
+    let tables = read.await.inspect_err(|error| {
+        tracing::warn!(%error, "cannot read which foreign keys are valid on the source");
+    });
+    for table in tables.unwrap_or_default() {
+        let keys = table.foreign_keys.iter().filter(|it| !is_not_valid(it));
+        valid.extend(keys.map(|key| (table.full_name(), key.name.clone())));
+    }
+    valid
 }
 
 /// Comments on the postponed keys, which a cutover creates after the other objects.
