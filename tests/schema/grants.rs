@@ -3,9 +3,10 @@
 
 use mysql_async::prelude::Queryable;
 use sqlx::{Connection, PgConnection};
-use test_support::processes::sterna_command::{Sterna, TestDir};
+use test_support::processes::sterna_command::{Sterna, TestDir, short_wait};
 use test_support::servers::postgres::PgServer;
 use test_support::test_env::{Kind, TestEnv, connect_mysql};
+use test_support::wait::until;
 
 use crate::cutover::fixture::CutoverFixture;
 
@@ -87,7 +88,7 @@ async fn copy_and_restore_give_equal_privileges_without_a_superuser() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_table_dropped_before_the_cutover_keeps_its_owner_and_privileges() {
+async fn a_table_dropped_before_the_cutover_keeps_only_its_owner() {
     let server = PgServer::start(&["wal_level=logical", "max_prepared_transactions=16"]);
     server.sql(
         "postgres",
@@ -98,7 +99,9 @@ async fn a_table_dropped_before_the_cutover_keeps_its_owner_and_privileges() {
     server.sql(
         "source",
         "GRANT CREATE ON SCHEMA public TO app; SET ROLE app; CREATE TABLE kept (id int PRIMARY KEY);
-        CREATE TABLE coupon (id serial PRIMARY KEY); GRANT SELECT ON coupon TO web",
+        CREATE TABLE coupon (id serial PRIMARY KEY); CREATE TABLE secret (id int PRIMARY KEY);
+        INSERT INTO secret VALUES (1); ALTER TABLE secret ENABLE ROW LEVEL SECURITY;
+        CREATE POLICY hidden ON secret USING (id > 1); GRANT SELECT ON coupon, secret TO web",
     );
     let [source, target] =
         ["source", "target"].map(|name| server.url(name).replace("postgres@", "mover@"));
@@ -110,7 +113,15 @@ async fn a_table_dropped_before_the_cutover_keeps_its_owner_and_privileges() {
     fixture.switch("cutover").await;
     let access = "SELECT relowner::regrole, has_table_privilege('web', oid, 'SELECT') FROM pg_class \
         WHERE relname = 'coupon'";
-    assert_eq!(server.sql("target", access), "app|t");
+    assert_eq!(server.sql("target", access), "app|f");
+
+    // The retained copy of a protected table stays protected, and is no obstacle to a failback.
+    server.sql("target", "DROP TABLE secret");
+    until("the failback", short_wait(), || async {
+        (fixture.run(&["reverse", "--yes", "--wait"]).await.code == 0).then_some(())
+    })
+    .await;
+    assert_eq!(server.sql("source", "SET ROLE web; TABLE secret"), "");
     fixture.complete().await;
 }
 

@@ -125,7 +125,7 @@ impl AccessRule {
 }
 
 /// Server versions differ in the identifiers that they quote.
-pub(super) fn unquoted(sql: &str) -> String {
+pub(crate) fn unquoted(sql: &str) -> String {
     sql.replace('"', "")
 }
 

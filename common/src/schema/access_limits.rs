@@ -230,7 +230,7 @@ pub fn row_security_removals(
     removals
 }
 
-fn enables_row_security(object: &SchemaObject) -> bool {
+pub(crate) fn enables_row_security(object: &SchemaObject) -> bool {
     let mut statements = object.statements.iter();
     statements.any(|sql| sql.ends_with(" ENABLE ROW LEVEL SECURITY"))
 }

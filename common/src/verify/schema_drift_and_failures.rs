@@ -14,6 +14,8 @@ use crate::cdc::refresh_planned_objects;
 use crate::plan::naming::{is_shadow_in_job, shell_word};
 use crate::plan::{self, Plan, TablePlan};
 use crate::protocol::task::CompareResult;
+use crate::schema::access_control::unquoted;
+use crate::schema::access_limits::enables_row_security;
 use crate::schema::difference::{TableChange, TableDifference};
 use crate::schema::{Catalog, ExistingObjects, TableSchema};
 use crate::spec::job::JobSpec;
@@ -83,8 +85,11 @@ pub fn source_schema_changes(
         }
     }
     let remaining = BTreeSet::from_iter(now.objects.iter().map(|item| (&item.kind, &item.name)));
+    // The retained copy of a dropped table must stay protected.
+    let kept = BTreeSet::from_iter(now.tables.iter().map(|it| it.target.full_name()));
     for object in objects.iter().filter(|item| !item.is_value()) {
-        if !remaining.contains(&(&object.kind, &object.name)) {
+        let is_retained = enables_row_security(object) && !kept.contains(&unquoted(&object.name));
+        if !is_retained && !remaining.contains(&(&object.kind, &object.name)) {
             found.push(dropped_on_source(&object.kind, &object.name, &object.name));
         }
     }

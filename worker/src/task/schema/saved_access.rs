@@ -1,7 +1,7 @@
 //! Keeps privileges in a row of the target's checkpoint table, where they survive a crash.
 //!
 //! A job that created its tables records the access that both sides share, in order to replicate
-//! revocations, and with `--grants` the access to each table, which the source may drop. A job that
+//! revocations, and with `--grants` the owner of each table, which the source may drop. A job that
 //! mirrors the schema saves the grants of objects before it drops them, and records the objects that
 //! it creates and the tables that it renames.
 
@@ -40,17 +40,17 @@ struct SavedAccess {
     /// Every full name that a renamed table has had on the target.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     table_names: BTreeMap<TableNo, BTreeSet<String>>,
-    /// The last known owner and privileges of each planned table, by its source name.
+    /// The last known owner of each planned table, by its source name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     table_rules: BTreeMap<String, Vec<AccessRule>>,
 }
 
 impl SavedAccess {
-    /// Records the `source` rules of the planned tables. A table without any keeps its earlier ones.
+    /// Records the owners of the planned tables. A table without `source` rules keeps its earlier one.
     fn update_table_rules(&mut self, plan: &Plan, source: &[AccessRule]) {
         let mut current = BTreeMap::<String, Vec<AccessRule>>::new();
         for rule in source {
-            if let Some(table) = &rule.table {
+            if let (Some(table), AccessKind::Owner) = (&rule.table, rule.kind) {
                 // The account may have been dropped with the table.
                 current.entry(table.clone()).or_default().push(AccessRule {
                     optional: true,
@@ -134,8 +134,9 @@ async fn update_privileges(
     Ok(access.shared.update_privileges(plan, &source, &target))
 }
 
-/// Returns the last known rules of the tables that the source has dropped, and that its `current`
-/// rules therefore omit. The target keeps these tables.
+/// Returns the last known owners of the tables that the source has dropped, and that its `current`
+/// rules therefore omit. The target keeps these tables. They get no privileges, because the source
+/// may have restricted them, and added rows, after the last poll.
 pub async fn dropped_table_rules(
     ctx: &TaskContext,
     current: &[AccessRule],
