@@ -517,13 +517,21 @@ impl ClusterClient {
             .await
     }
 
-    pub async fn reload(&self, job: &str, tables: &[String]) -> Result<JobStatus> {
+    /// Returns the job's status, and those of `tables` that are not known to match a table.
+    pub async fn reload(&self, job: &str, tables: &[String]) -> Result<(JobStatus, Vec<String>)> {
+        #[derive(serde::Deserialize)]
+        struct Unknown {
+            #[serde(default)]
+            unknown_patterns: Vec<String>,
+        }
         let request = v1::ReloadTablesRequest {
             job: job.to_owned(),
             tables: tables.to_vec(),
         };
-        self.call(async |mut admin: AdminStub| admin.reload_tables(request.clone()).await)
-            .await
+        let send = async |channel: Link| admin_stub(channel).reload_tables(request.clone()).await;
+        let reply = self.try_each(&send).await?.into_inner();
+        let unknown: Unknown = decode_reply(&reply)?;
+        Ok((decode_reply(&reply)?, unknown.unknown_patterns))
     }
 
     /// Returns the options of the job that a request would resync, and what its dry run must check.

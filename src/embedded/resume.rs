@@ -352,7 +352,11 @@ pub(super) async fn reload(client: &ClusterClient, name: &str, tables: &[String]
         return Ok(());
     }
     let reloading = async || client.reload(name, tables).await;
-    retry_while_stopping(reloading).await.map(drop)
+    match retry_while_stopping(reloading).await {
+        Err(failure) if failure.code == Code::NoTableMatches => Err(failure
+            .fix("correct --reload and run the command again; the job is stopped until then")),
+        result => result.map(drop),
+    }
 }
 
 pub(super) async fn resume(client: &ClusterClient, name: &str) -> Result<()> {

@@ -105,6 +105,13 @@ async fn commands_reach_every_member() {
         group.until_in_sync().await;
         assert!(is_whole().await, "{command:?}");
     }
+    // The filtered table is synced first, so the request cannot wait for an inspection.
+    let mistyped = group.run(&["reload", "-t", "orders,ordrs"]).await;
+    assert!(
+        mistyped.stderr.contains("no table that matches ordrs;"),
+        "{mistyped}"
+    );
+    group.until_in_sync().await;
 
     let switched = group.switch("cutover").await;
     assert_eq!(

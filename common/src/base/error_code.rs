@@ -68,7 +68,7 @@ codes! {
         "nothing was changed",
         "correct the reported lines, then run the command again";
     NoTableMatches = "ST1003", 8, "a table pattern matches no table",
-        "nothing was changed",
+        "nothing was changed for that pattern",
         "compare the pattern with the table names on the source";
     JobExists = "ST1004", 7, "a job with this name already exists",
         "nothing was changed",

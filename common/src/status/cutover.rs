@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::bottleneck::describe_blockers;
 use super::cdc::unfinished_cdc_task;
 use super::{follow_status, stall};
-use crate::base::error_code::Failure;
+use crate::base::error_code::{Code, Failure};
 use crate::base::id::{JobId, Millis};
 use crate::control::cluster_observations::ClusterView;
 use crate::cutover::{Side, check_lag, estimate_downtime_ms};
@@ -281,6 +281,9 @@ fn reverse_warnings(job: &Job, reverse: &Job, is_stopped: bool) -> Vec<String> {
         )
     });
     let failed = reverse.not_reloaded.iter().map(|(table, why)| {
+        if why.code == Code::NoTableMatches {
+            return format!("{table} could not be reloaded: {}", why.what);
+        }
         format!(
             "table {table} is not replicated, which prevents failback: {}; after fixing that, run \
              `sterna reload -j {name} -t {}`",

@@ -420,6 +420,19 @@ fn reload_of_unknown_table_does_not_block_the_job() {
 }
 
 #[test]
+fn unknown_table_beside_a_known_one_is_reported() {
+    let mut cluster = ReloadCluster::following(DriftMode::Stop);
+    let tables = vec!["users".to_owned(), "ordres".to_owned()];
+    let command = Command::Reload { job: JOB, tables };
+    cluster.model.apply(command).expect("the job is following");
+    cluster.run_until_idle(NO_OVERRIDE);
+    let job = cluster.model.state.job(JOB).expect("the job exists");
+    assert_eq!(Vec::from_iter(job.not_reloaded.keys()), ["ordres"]);
+    cluster.complete(NO_OVERRIDE);
+    assert_eq!(cluster.phase(JOB), Phase::Completed);
+}
+
+#[test]
 fn table_dropped_before_its_reload_is_left_unchanged() {
     let mut cluster = ReloadCluster::following(DriftMode::Apply);
     cluster.suspend_users_table("ALTER TABLE users DROP COLUMN a");

@@ -5,7 +5,6 @@
 //! [`LeaderRouter`] forwards them to the leader.
 
 use std::pin::Pin;
-use std::time::Duration;
 
 use common::base::error_code::{Code, Failure};
 use common::base::fault_injection::Fault;
@@ -32,9 +31,6 @@ use crate::shared_context::{
     CoordinatorContext, internal_error, no_such_job, propose_error_status,
 };
 use crate::webhooks::admission;
-
-/// How long a reload request waits for the inspection of the source. Clients time out after 10 s.
-pub(super) const INSPECTION_WAIT: Duration = Duration::from_secs(5);
 
 pub(super) type Reply = Result<Response<v1::JsonReply>, Status>;
 pub(super) type EventStream = Pin<Box<dyn Stream<Item = Result<v1::JsonReply, Status>> + Send>>;
@@ -313,49 +309,6 @@ impl AdminService {
             self.group_reply(name)
         } else {
             self.job_status_reply(job)
-        }
-    }
-
-    async fn reload(&self, request: v1::ReloadTablesRequest) -> Reply {
-        self.shared.confirm_leadership().await?;
-        let job = self.find_job_or_primary(&request.job)?;
-        let read = |state: &State| state.job(job).map(|job| job.spec.clone());
-        let spec = self.shared.consensus.with_state(read);
-        let spec = spec.ok_or_else(|| no_such_job(&request.job))?;
-        let tables = request.tables.clone();
-        request_validation::admit_reload(spec, &tables)?;
-        if self.is_group(&request.job) {
-            return self.reload_group(&request.job, &tables).await;
-        }
-        self.shared.propose(Command::Reload { job, tables }).await?;
-        let find = |state: &State| state.reload_of_unknown_tables(job, &request.tables);
-        if let Some(reload) = self.shared.consensus.with_state(find) {
-            let outcome =
-                tokio::time::timeout(INSPECTION_WAIT, self.await_inspection(reload)).await;
-            if let Ok(Some(failure)) = outcome
-                && failure.code == Code::NoTableMatches
-            {
-                return Err(proto::failure_to_status(Grpc::NotFound, &failure));
-            }
-        }
-        self.job_status_reply(job)
-    }
-
-    /// Waits until the job has a plan or has ended, and returns its failure.
-    pub(super) async fn await_inspection(&self, id: JobId) -> Option<Failure> {
-        let mut applied = self.shared.consensus.applied();
-        loop {
-            let (is_over, failure) = self.shared.consensus.with_state(|state| {
-                let job = state.job(id)?;
-                Some((
-                    job.plan.is_some() || job.phase.is_ended(),
-                    job.failure.clone(),
-                ))
-            })?;
-            if is_over {
-                return failure;
-            }
-            applied.changed().await.ok()?;
         }
     }
 

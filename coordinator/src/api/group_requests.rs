@@ -12,7 +12,7 @@ use proto::v1;
 use serde_json::{Value, json};
 use tonic::{Code as Grpc, Status};
 
-use super::admin_service::{AdminService, INSPECTION_WAIT, Reply, json_reply};
+use super::admin_service::{AdminService, Reply, json_reply};
 use super::request_validation::{self, REPAIR_SPEC_BYTES_MAX, check_size, invalid_request};
 use crate::shared_context::no_such_job;
 
@@ -94,31 +94,6 @@ impl AdminService {
         let name = group.to_owned();
         self.propose_to_group(group, ExtendedCommand::ResyncGroup { name, overrides })
             .await
-    }
-
-    /// Requests a reload, and fails if no member's source has the tables.
-    pub(super) async fn reload_group(&self, group: &str, patterns: &[String]) -> Reply {
-        let (name, tables) = (group.to_owned(), patterns.to_vec());
-        let command = ExtendedCommand::ReloadGroup { name, tables };
-        let reply = self.propose_to_group(group, command).await?;
-        let reloads: Option<Vec<JobId>> = self.shared.consensus.with_state(|state| {
-            let members = unfinished_members(state, group).into_iter();
-            members
-                .map(|(id, _)| state.reload_of_unknown_tables(id, patterns))
-                .collect()
-        });
-        let (deadline, mut refusal) = (tokio::time::Instant::now() + INSPECTION_WAIT, None);
-        for reload in reloads.unwrap_or_default() {
-            match tokio::time::timeout_at(deadline, self.await_inspection(reload)).await {
-                Ok(Some(failure)) if failure.code == Code::NoTableMatches => {
-                    refusal = Some(failure)
-                }
-                _ => return Ok(reply),
-            }
-        }
-        refusal.map_or(Ok(reply), |failure| {
-            Err(proto::failure_to_status(Grpc::NotFound, &failure))
-        })
     }
 }
 

@@ -11,6 +11,7 @@ mod leader_forwarding;
 pub(crate) mod local_user_auth;
 pub(crate) mod member_discovery;
 pub(crate) mod operator_service;
+mod reload_requests;
 pub(crate) mod request_validation;
 mod socket_owner;
 pub(crate) mod transfer_service;

@@ -8,7 +8,15 @@ use crate::output::error::Result;
 
 pub async fn run(args: &ReloadArgs, client: &ClusterClient, global: &GlobalArgs) -> Result<u8> {
     let job = &args.job.job;
-    let answer = client.reload(job, &args.tables).await?;
+    let (answer, unknown) = client.reload(job, &args.tables).await?;
+    if !unknown.is_empty() {
+        let warning = format!(
+            "warning: the job knows no table that matches {}; it reloads only tables that it finds on \
+             the source",
+            unknown.join(", ")
+        );
+        output::print_note(false, &warning);
+    }
     match global.output {
         OutputFormat::Json => output::print_json(&answer)?,
         OutputFormat::Table => {

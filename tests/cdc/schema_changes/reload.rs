@@ -68,6 +68,27 @@ async fn requested_reload_from_sqlite() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn reload_names_a_mistyped_table_beside_a_correct_one() {
+    let setup = CdcSetup::new(Engine::Sqlite, Engine::Sqlite);
+    let mut fixture = setup.start().await.expect("SQLite is always available");
+    fixture.until_following().await;
+    let args = ["reload", "-j", JOB, "-t", "acct,blk"];
+    let refused = fixture.cluster.sterna(&args).run().await;
+    let what = "matches blk; the job still reloads the other tables";
+    assert!(
+        refused.code == 8 && refused.stderr.contains(what),
+        "{refused}"
+    );
+    wait::until("the reload", WAIT_TIMEOUT, || async {
+        let mut events = fixture.cluster.events(JOB).await.into_iter();
+        events.find(|event| event["event"] == "reloaded")
+    })
+    .await;
+    fixture.drain_and_compare().await;
+    fixture.complete().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn reload_keeps_the_foreign_key_of_a_namesake_in_another_schema() {
     let setup = CdcSetup::new(Engine::PostgresPrepared, Engine::PostgresPrepared)
         .setup_sql(|_| vec!["CREATE TABLE invoice (id int PRIMARY KEY)"]);

@@ -164,11 +164,16 @@ impl Job {
             .collect()
     }
 
-    /// Splits `patterns` into those whose tables are new and can be added in place, and the others.
-    pub(crate) fn split_added(&self, patterns: &[String]) -> (Vec<String>, Vec<String>) {
+    /// Returns the `patterns` that match no planned table.
+    pub fn unplanned_patterns(&self, patterns: &[String]) -> Vec<String> {
         let planned = self.planned_tables_matching(&[]);
         let names = Vec::from_iter(planned.iter().map(String::as_str));
-        let new = BTreeSet::from_iter(unmatched_patterns(patterns, &names));
+        unmatched_patterns(patterns, &names)
+    }
+
+    /// Splits `patterns` into those whose tables are new and can be added in place, and the others.
+    pub(crate) fn split_added(&self, patterns: &[String]) -> (Vec<String>, Vec<String>) {
+        let new = BTreeSet::from_iter(self.unplanned_patterns(patterns));
         patterns
             .iter()
             .cloned()

@@ -232,14 +232,17 @@ impl Job {
     }
 
     /// Returns whether the job automatically returns to replication because its final verification
-    /// found new, dropped or altered tables. It does not if a reload has already failed.
+    /// found new, dropped or altered tables. It does not if the reload of an existing table has failed.
     pub(crate) fn recovers_from_drift(&self, failure: &Failure) -> bool {
         let is_check = |task: &&Task| matches!(task.kind, TaskKind::Catalogue { .. });
         let checks = self.tasks.iter().filter(is_check).count();
         failure.code == Code::SchemaDrift
             && self.phase == Phase::Verifying
             && self.spec.drift == DriftMode::Apply
-            && self.not_reloaded.is_empty()
+            && self
+                .not_reloaded
+                .values()
+                .all(|why| why.code == Code::NoTableMatches)
             && self.can_resume_cdc()
             && (1..FINAL_SCHEMA_CHECKS_MAX).contains(&checks)
     }

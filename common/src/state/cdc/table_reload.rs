@@ -35,9 +35,9 @@ impl State {
             return Ok(Applied::Done);
         }
         // After a cutover, tables are reloaded from the active side.
-        let mirror = self
-            .stream_of(id)
-            .filter(|(_, job)| job.spec.reverses_ddl());
+        let stream = self.stream_of(id);
+        let has_fixed_tables = stream.is_some_and(|(_, job)| job.spec.has_fixed_tables());
+        let mirror = stream.filter(|(_, job)| job.spec.reverses_ddl());
         let id = mirror.map_or(id, |(stream, _)| stream);
         let is_cutting_over = self.cutover_owner(id).is_some();
         let job = self.job_mut(id)?;
@@ -46,7 +46,7 @@ impl State {
         if job.plan.is_none() {
             return refused(format!("the job is {} and has copied no table", job.phase));
         }
-        if !job.is_followed() || job.spec.reload.is_some() || job.spec.has_fixed_tables() {
+        if !job.is_followed() || job.spec.reload.is_some() || has_fixed_tables {
             let what = "tables can be reloaded only in a CDC job, and after a cutover only if \
                  reverse replication applies schema changes";
             return refused(what.to_owned());
@@ -96,15 +96,12 @@ impl State {
             .find(|(_, job)| parent_of(job) == Some(id))
     }
 
-    /// Returns the running reload of `patterns` if they match no table that the job knows. Only
-    /// that reload's inspection of the source can tell whether such a table exists.
-    pub fn reload_of_unknown_tables(&self, id: JobId, patterns: &[String]) -> Option<JobId> {
-        let stream = self.stream_of(id).map_or(id, |(stream, _)| stream);
-        let (job, (reload_id, reload)) = self.job(stream).zip(self.reload_of(stream))?;
-        let is_unknown = patterns.iter().all(|it| reload.spec.include.contains(it))
-            && job.planned_tables_matching(patterns).is_empty()
-            && !job.apart.newcomers.iter().any(|it| reload.spec.chooses(it));
-        is_unknown.then_some(reload_id)
+    /// Returns the job's running reload if it serves the latest request for all of the `patterns`.
+    pub fn reload_of_patterns(&self, id: JobId, patterns: &[String]) -> Option<JobId> {
+        let (stream, job) = self.stream_of(id)?;
+        let (reload_id, reload) = self.reload_of(stream)?;
+        let is_served = |it| reload.spec.include.contains(it) && !job.to_reload.contains(it);
+        patterns.iter().all(is_served).then_some(reload_id)
     }
 
     /// Starts a reload of the queued tables, unless one is already running.
@@ -291,6 +288,7 @@ impl State {
             return;
         };
         let by = reload.spec.name.clone();
+        let unmatched = reload.unplanned_patterns(&reload.spec.include);
         let children = reload
             .plan
             .as_ref()
@@ -304,8 +302,27 @@ impl State {
         }
         self.record_reloaded_tables(id, join.job);
         self.inherit_from_reload(id, join.job);
+        self.record_unmatched_patterns(id, &by, &unmatched);
         self.log(Some(id), EventKind::Reloaded { by });
         self.end_job(join.job, Ending::Completed);
+    }
+
+    /// Reports the `patterns` for which the reload `by` has found no table, although it found others.
+    /// A request that waited for its turn has returned before the inspection.
+    fn record_unmatched_patterns(&mut self, id: JobId, by: &str, patterns: &[String]) {
+        let job = self.existing_job(id);
+        let patterns = job.unknown_patterns(patterns);
+        if patterns.is_empty() || !job.syncs_tables() || job.alterations.has_vanished_table {
+            return;
+        }
+        let failure = Job::unmatched_patterns_failure(&patterns);
+        // The members of a group look for a new table that only some of them may have.
+        if job.group().is_none() {
+            let names = patterns.iter().map(|it| unescape_pattern(it)).collect();
+            job.record_reload_event(ReloadEvent::Failed(names, &failure));
+        }
+        let by = by.to_owned();
+        self.log(Some(id), EventKind::NotReloaded { by, failure });
     }
 
     /// Handles a failed table swap by failing the reload rather than its parent job.
@@ -464,6 +481,20 @@ fn refuse_exempt_tables(job: &Job, patterns: &[String]) -> Result<(), Rejected> 
 }
 
 impl Job {
+    /// Returns the `patterns` that match no table that the job has planned or has seen created.
+    pub fn unknown_patterns(&self, patterns: &[String]) -> Vec<String> {
+        let mut unknown = self.unplanned_patterns(patterns);
+        unknown.retain(|it| !self.knows_table(it));
+        unknown
+    }
+
+    /// Returns the failure for the `patterns` of a reload that match none of the job's source tables.
+    pub fn unmatched_patterns_failure(patterns: &[String]) -> Failure {
+        let patterns = patterns.join(", ");
+        let what = format!("no source table that the job selects matches {patterns}");
+        Failure::new(Code::NoTableMatches, what)
+    }
+
     /// Fails the queued reloads of tables to which the job has appended.
     fn refuse_shared_reloads(&mut self) {
         if !self.spec.shares_tables() || self.to_reload.is_empty() {
