@@ -222,3 +222,37 @@ async fn sqlite_keeps_its_values_with_accepted_losses_through_a_resync_and_a_fai
     assert_eq!(query_strings(&source, rows).await, ["12abc C328", "7 61"]);
     job.complete().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sqlite_values_with_accepted_losses_that_arrive_during_cdc_pass_verification() {
+    let env = TestEnv::new(&[Kind::Sqlite, Kind::Postgres])
+        .await
+        .expect("available");
+    let source = env.database(Kind::Sqlite, "src").await;
+    let target = env.database(Kind::Postgres, "tgt").await;
+    source
+        .script(
+            "PRAGMA journal_mode = WAL; CREATE TABLE t (id integer PRIMARY KEY, code varchar(5), n);
+            INSERT INTO t VALUES (1, 'short', 1)",
+        )
+        .await;
+    let urls = (source.url.as_str(), target.url.as_str());
+    let accept = ["--accept=text-length:t.code", "--accept=storage-class:t.n"];
+    let job = CutoverFixture::start_with(TestDir::new(), urls, "", &[], &accept).await;
+    source
+        .script("INSERT INTO t VALUES (2, 'too long', '12abc')")
+        .await;
+    let rows = "SELECT code || ' ' || n FROM t ORDER BY id";
+    until_rows(&target, rows, &["short 1", "too l 12"]).await;
+    job.run(&["verify"]).await.expect_ok();
+    target
+        .script("UPDATE t SET code = 'other' WHERE id = 1")
+        .await;
+    assert_eq!(job.run(&["verify"]).await.code, 10);
+    target
+        .script("UPDATE t SET code = 'short' WHERE id = 1")
+        .await;
+    job.run(&["verify"]).await.expect_ok();
+    job.switch("cutover").await;
+    job.complete().await;
+}

@@ -155,6 +155,7 @@ impl PlanningInput {
         }
         if !self.spec.purpose.is_migration() {
             let spec = self.followed.as_ref().map(|it| {
+                it.restore_inferred_types(&mut catalog);
                 let mut spec = it.with_current_names(&self.spec);
                 it.omit_unlike_columns(&mut spec);
                 plan::with_applicable_rules(&spec, &catalog)

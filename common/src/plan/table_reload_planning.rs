@@ -8,7 +8,7 @@ use super::{Plan, TablePlan};
 use crate::base::glob_pattern::{Pattern, escape};
 use crate::base::id::TableNo;
 use crate::schema::difference::{ColumnOrigin, ColumnOrigins};
-use crate::schema::{InspectedTable, PartitionRole, TableSchema};
+use crate::schema::{Catalog, InspectedTable, PartitionRole, TableSchema};
 use crate::spec::job::{DriftMode, JobSpec};
 use crate::spec::transform_rules::{ColumnRule, index_rules};
 
@@ -100,6 +100,31 @@ impl Plan {
                     drop: true,
                     ..ColumnRule::default()
                 };
+            }
+        }
+    }
+
+    /// Gives the columns of a dynamically typed source the types with which this plan reads them. A
+    /// verification would infer others from the values that have arrived since.
+    pub(crate) fn restore_inferred_types(&self, catalog: &mut Catalog) {
+        let engine = catalog.source.engine;
+        if engine != self.source.engine || !engine.facts().takes_any_value {
+            return;
+        }
+        let sources = self.tables.iter().map(|it| &it.source);
+        let planned = BTreeMap::from_iter(sources.map(|it| (it.full_name(), it)));
+        for table in catalog.tables.iter_mut().map(|it| &mut it.schema) {
+            let Some(planned) = planned.get(&table.full_name()) else {
+                continue;
+            };
+            for column in &mut table.columns {
+                if let Some(known) = planned.column(&column.name)
+                    && known.native_type == column.native_type
+                    && known.canonical != column.canonical
+                {
+                    column.canonical = known.canonical.clone();
+                    column.stored_as = known.stored_as;
+                }
             }
         }
     }
