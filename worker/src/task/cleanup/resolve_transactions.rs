@@ -61,7 +61,7 @@ async fn resolve(ctx: &TaskContext, work: ResolveRequest) -> Result<TaskResult> 
     let target = ctx.target()?;
     let reload = ctx.job.spec.reload.as_ref();
     let reload = reload.filter(|_| drop_bookkeeping);
-    let altered = Box::pin(plan_if_altered(ctx, &work)).await?;
+    let altered = Box::pin(plan_with_keys_to_validate(ctx, &work)).await?;
     if reload.is_some() || altered.is_some() {
         let first = ResolveRequest {
             drop_bookkeeping: false,
@@ -125,7 +125,10 @@ async fn archive_notes(ctx: &TaskContext, completes: bool) -> Result<Notes> {
 
 /// Returns the current plan if the job may leave keys to validate, as a reload or an adoption does.
 /// Reverse replication ends by being cancelled.
-async fn plan_if_altered(ctx: &TaskContext, work: &ResolveRequest) -> Result<Option<Arc<Plan>>> {
+async fn plan_with_keys_to_validate(
+    ctx: &TaskContext,
+    work: &ResolveRequest,
+) -> Result<Option<Arc<Plan>>> {
     let spec = &ctx.job.spec;
     let is_due = work.drop_bookkeeping
         && (work.completes || spec.reverse.is_some())
