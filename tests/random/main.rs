@@ -357,6 +357,7 @@ fn examples_of_the_deployment_features_pass() {
         // The failover loses the replication slot, so only a resync finds the exchange.
         "postgres postgres apply kill exchange-tables source-failover cutover",
         "postgres postgres restore scheduled-backup backup replace-key",
+        "postgres postgres apply row-security cutover disable-row-security failback",
     ];
     assert_examples_pass(&outlines, |_| true);
 }

@@ -199,6 +199,7 @@ pub enum Deployment {
     DropTrigger,
     /// Two tables with serial keys exchange their names.
     ExchangeTables,
+    DisableRowSecurity,
 }
 
 /// A statement on the random tables.

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use common::plan::{TablePlan, naming};
-use common::schema::{Column, TableSchema};
-use common::spec::job::JobSpec;
+use common::schema::{Column, SchemaObject, TableSchema};
+use common::spec::job::{JobSpec, exact_pattern};
 use connector_base::{Connector, Inspection, Result, Role};
 
 /// Returns the tables of the other databases into which the job maps schemas.
@@ -35,6 +35,22 @@ pub async fn inspect_target_fully(target: &dyn Connector, spec: &JobSpec) -> Res
     let mut full = target.inspect(Role::Source, spec).await?;
     full.tables.extend(mapped);
     Ok(full)
+}
+
+/// Returns the target's objects, except those that need other tables than `tables`. The job's own
+/// patterns would miss the tables that have another name on the target.
+pub async fn target_objects<'a>(
+    target: &dyn Connector,
+    spec: &JobSpec,
+    tables: impl IntoIterator<Item = &'a TablePlan>,
+) -> Result<Vec<SchemaObject>> {
+    let pattern = |table: &TablePlan| exact_pattern(&table.target.full_name());
+    let spec = JobSpec {
+        include: tables.into_iter().map(pattern).collect(),
+        exclude: Vec::new(),
+        ..spec.clone()
+    };
+    Ok(target.inspect(Role::Source, &spec).await?.objects)
 }
 
 /// The tables that exist on the job's target.

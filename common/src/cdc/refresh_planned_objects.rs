@@ -101,8 +101,7 @@ pub fn apply_revision(plan: &mut Plan, objects: Vec<SchemaObject>) {
 pub fn is_fixed_by_revision(difference: &SchemaDifference, plan: &Plan, spec: &JobSpec) -> bool {
     let mut tables = plan.tables.iter();
     let is_of_table = difference.kind == "table"
-        // This object has the name of its table.
-        || (difference.kind != "row level security of"
+        || (difference.kind != SchemaObject::ROW_SECURITY
             && tables.any(|table| table.source.full_name() == difference.object));
     let kinds = [difference.kind.clone(), alteration_kind(&difference.kind)];
     let mut objects = plan.objects.iter();
@@ -113,6 +112,8 @@ pub fn is_fixed_by_revision(difference: &SchemaDifference, plan: &Plan, spec: &J
         && difference.found.is_some();
     let is_late =
         is_altered || planned.is_none_or(|planned| planned.stage == ObjectStage::AfterData);
-    let is_dropped = difference.expected.is_none();
-    revises_objects(plan, spec) && !is_of_table && is_late && (!is_dropped || spec.mirrors_schema())
+    let is_applied = difference.expected.is_some()
+        || spec.mirrors_schema()
+        || (difference.kind == SchemaObject::ROW_SECURITY && spec.lifts_row_security());
+    revises_objects(plan, spec) && !is_of_table && is_late && is_applied
 }

@@ -179,7 +179,11 @@ pub fn accept_unchanged(
             .iter()
             .any(|it| contains_word(sql, &it.target.name))
     };
-    for object in existing {
+    // The former objects omit the row-level security that an aborted attempt has lifted.
+    for object in existing
+        .iter_mut()
+        .filter(|it| it.kind != SchemaObject::ROW_SECURITY)
+    {
         let key = (object.kind.as_str(), object.name.as_str());
         let may_be_mirrored = has_reloaded
             && object.kind != "event"
@@ -222,5 +226,5 @@ fn always_run(object: &SchemaObject, statements: Vec<String>) -> SchemaObject {
 /// Returns whether the object decides which rows an account sees. A cutover must not proceed while
 /// such an object differs.
 pub fn restricts_rows(kind: &str) -> bool {
-    ["policy", "row level security of"].contains(&kind)
+    ["policy", SchemaObject::ROW_SECURITY].contains(&kind)
 }

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::SchemaObject;
 use super::access_control::{AccessKind, AccessRule, PUBLIC};
 use super::access_limits::{AccessLimits, Securable, source_grant};
+use crate::base::id::TableNo;
 use crate::cdc::refresh_planned_objects::former_objects;
 use crate::plan::{Plan, TablePlan};
 use crate::spec::job::JobSpec;
@@ -24,8 +25,8 @@ pub struct SharedAccess {
     granted: BTreeSet<Privilege>,
     /// Those of `granted` that the source no longer has.
     revoked: BTreeSet<Privilege>,
-    /// The target tables on which the job has enabled row-level security during CDC.
-    secured: BTreeSet<String>,
+    /// The tables that have had row-level security on both sides. Their numbers outlast renames.
+    secured_tables: BTreeSet<TableNo>,
 }
 
 impl SharedAccess {
@@ -69,12 +70,24 @@ impl SharedAccess {
         statements
     }
 
-    /// Returns the full source names of the tables on which the job has enabled row-level security
-    /// during CDC.
-    pub fn secured_tables(&self, plan: &Plan) -> BTreeSet<String> {
-        let is_secured = |table: &&TablePlan| self.secured.contains(&target_name(plan, table));
-        let tables = plan.tables.iter().filter(is_secured);
-        tables.map(|table| table.source.full_name()).collect()
+    /// Records on which of the `created` tables the target's `objects` enable row-level security.
+    pub fn record_row_security<'a>(
+        &mut self,
+        spec: &JobSpec,
+        created: impl Iterator<Item = (TableNo, &'a TablePlan)>,
+        objects: &[SchemaObject],
+    ) {
+        let existing = AccessLimits::default().with_row_security(objects, spec);
+        let secured = created.filter(|(_, table)| existing.has_row_security(&table.target));
+        self.secured_tables.extend(secured.map(|(no, _)| no));
+    }
+
+    /// Returns the full source names of the tables whose row-level security both sides have had,
+    /// although the plan lacks it.
+    pub fn secured_tables(&self, plan: &Plan, spec: &JobSpec) -> BTreeSet<String> {
+        let tables =
+            unplanned_security(plan, spec).filter(|it| self.secured_tables.contains(&it.0));
+        tables.map(|(_, table)| table.source.full_name()).collect()
     }
 
     /// Returns the statements for the row-level security that the plan does not have, given the
@@ -86,20 +99,17 @@ impl SharedAccess {
         opened: &BTreeSet<String>,
         objects: [&[SchemaObject]; 2],
     ) -> Vec<String> {
-        let [planned, current, existing] = [former_objects(plan), objects[0], objects[1]]
-            .map(|objects| AccessLimits::default().with_row_security(objects, spec));
+        let [current, existing] =
+            objects.map(|objects| AccessLimits::default().with_row_security(objects, spec));
         let mut statements = Vec::new();
-        for table in &plan.tables {
-            if planned.has_row_security(&table.target) {
-                continue;
-            }
+        for (no, table) in unplanned_security(plan, spec) {
             let name = target_name(plan, table);
             let action = if current.has_row_security(&table.source) {
-                let is_open = !existing.has_row_security(&table.target);
-                (is_open && self.secured.insert(name.clone())).then_some("ENABLE")
+                self.secured_tables.insert(no);
+                (!existing.has_row_security(&table.target)).then_some("ENABLE")
             } else {
                 let is_opened = opened.contains(&table.source.full_name());
-                (is_opened && self.secured.remove(&name)).then_some("DISABLE")
+                (is_opened && self.secured_tables.remove(&no)).then_some("DISABLE")
             };
             statements.extend(
                 action.map(|action| format!("ALTER TABLE {name} {action} ROW LEVEL SECURITY")),
@@ -107,6 +117,17 @@ impl SharedAccess {
         }
         statements
     }
+}
+
+/// Returns the tables for whose current names the plan has no row-level security. That of the others
+/// is updated with the plan's objects.
+fn unplanned_security<'a>(
+    plan: &'a Plan,
+    spec: &JobSpec,
+) -> impl Iterator<Item = (TableNo, &'a TablePlan)> + use<'a> {
+    let planned = AccessLimits::default().with_row_security(former_objects(plan), spec);
+    let tables = (0u32..).map(TableNo).zip(&plan.tables);
+    tables.filter(move |(_, table)| !planned.has_row_security(&table.target))
 }
 
 /// Returns the name of the target table in SQL.

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::access_control::{AccessKind, AccessRule, PUBLIC, rules_for_job, unquoted};
+use super::policies::{restricted_table, revealed_table};
 use super::{Engine, SchemaObject, TableSchema};
 use crate::cdc::refresh_planned_objects::altered_kind;
 use crate::spec::job::JobSpec;
@@ -111,9 +112,9 @@ impl AccessLimits {
 
     /// Records the tables on which `objects`, with the source's names, enable row-level security.
     pub fn with_row_security(mut self, objects: &[SchemaObject], spec: &JobSpec) -> AccessLimits {
-        let enabling = objects
-            .iter()
-            .filter(|object| enables_row_security(object) && spec.excluding(object).is_none());
+        let enabling = objects.iter().filter(|object| {
+            sets_row_security(object, "ENABLE") && spec.excluding(object).is_none()
+        });
         self.secured_tables = enabling.map(|object| unquoted(&object.name)).collect();
         self
     }
@@ -127,7 +128,7 @@ impl AccessLimits {
         let mut unvisited = Vec::from_iter(
             objects
                 .iter()
-                .filter(|object| mentions(object, " FORCE ROW LEVEL SECURITY")),
+                .filter(|object| sets_row_security(object, "FORCE")),
         );
         while let Some(read) = unvisited.pop() {
             let name = read.name.rsplit('.').next().unwrap_or_default();
@@ -208,31 +209,66 @@ impl AccessLimits {
     }
 }
 
-/// Returns, by unquoted table name, the objects that disable the row-level security that `former`
-/// enables and `current` does not.
+/// Returns, by unquoted table name, the objects that undo the row-level security that `former` enables
+/// or forces and `current` does not.
 pub fn row_security_removals(
     former: &[SchemaObject],
     current: &[SchemaObject],
 ) -> BTreeMap<String, SchemaObject> {
+    let current = current
+        .iter()
+        .filter(|it| it.kind == SchemaObject::ROW_SECURITY);
+    let current = BTreeMap::from_iter(current.map(|it| (unquoted(&it.name), it)));
     let mut removals = BTreeMap::new();
-    for object in former.iter().filter(|object| enables_row_security(object)) {
-        let disable = format!("ALTER TABLE {} DISABLE ROW LEVEL SECURITY", object.name);
-        let removal = SchemaObject {
-            statements: vec![disable],
-            optional: true,
-            ..object.clone()
-        };
-        removals.insert(unquoted(&object.name), removal);
-    }
-    for object in current.iter().filter(|object| enables_row_security(object)) {
-        removals.remove(&unquoted(&object.name));
+    for object in former
+        .iter()
+        .filter(|it| it.kind == SchemaObject::ROW_SECURITY)
+    {
+        let name = unquoted(&object.name);
+        let mut statements = Vec::new();
+        for (verb, opposite) in [("ENABLE", "DISABLE"), ("FORCE", "NO FORCE")] {
+            let is_set = |it: &SchemaObject| sets_row_security(it, verb);
+            if is_set(object) && !current.get(&name).is_some_and(|now| is_set(now)) {
+                let table = &object.name;
+                statements.push(format!("ALTER TABLE {table} {opposite} ROW LEVEL SECURITY"));
+            }
+        }
+        if !statements.is_empty() {
+            let removal = SchemaObject {
+                statements,
+                optional: true,
+                ..object.clone()
+            };
+            removals.insert(name, removal);
+        }
     }
     removals
 }
 
-pub(crate) fn enables_row_security(object: &SchemaObject) -> bool {
+/// Returns, by unquoted table name, the statements that enable or force row-level security and that
+/// create policies. They omit that name, so that they compare equal for a renamed table.
+pub fn row_security_by_table(objects: &[SchemaObject]) -> BTreeMap<String, BTreeSet<String>> {
+    let mut tables = BTreeMap::<String, BTreeSet<String>>::new();
+    for object in objects {
+        let (table, keyword, count) = match revealed_table(object).or(restricted_table(object)) {
+            // A second statement is the policy's comment.
+            Some(table) => (table, "ON", 1),
+            None if object.kind == SchemaObject::ROW_SECURITY => (&*object.name, "TABLE", 2),
+            None => continue,
+        };
+        let statements = object.statements.iter().take(count);
+        let unnamed = statements.map(|sql| sql.replacen(&format!(" {keyword} {table} "), " ", 1));
+        tables.entry(unquoted(table)).or_default().extend(unnamed);
+    }
+    tables
+}
+
+fn sets_row_security(object: &SchemaObject, verb: &str) -> bool {
     let mut statements = object.statements.iter();
-    statements.any(|sql| sql.ends_with(" ENABLE ROW LEVEL SECURITY"))
+    statements.any(|sql| {
+        let start = sql.strip_suffix(" ROW LEVEL SECURITY");
+        start.is_some_and(|start| start.rsplit(' ').next() == Some(verb))
+    })
 }
 
 /// Returns whether the object creates or alters a PostgreSQL routine.

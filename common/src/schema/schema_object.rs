@@ -29,6 +29,8 @@ pub struct SchemaObject {
 impl SchemaObject {
     /// The kind of a database that serves as a schema.
     pub const DATABASE: &'static str = "database";
+    /// The kind of the object that enables or forces row-level security. It has the name of its table.
+    pub const ROW_SECURITY: &'static str = "row level security of";
 
     /// Returns the name of an object in such a database.
     pub fn name_in(database: &str, name: &str) -> String {

@@ -15,9 +15,8 @@ use crate::plan::naming::{is_shadow_in_job, shell_word};
 use crate::plan::{self, Plan, TablePlan};
 use crate::protocol::task::CompareResult;
 use crate::schema::access_control::unquoted;
-use crate::schema::access_limits::enables_row_security;
 use crate::schema::difference::{TableChange, TableDifference};
-use crate::schema::{Catalog, ExistingObjects, TableSchema};
+use crate::schema::{Catalog, ExistingObjects, SchemaObject, TableSchema};
 use crate::spec::job::JobSpec;
 
 /// Precedes the kind of an object that only the target has ever had.
@@ -88,7 +87,8 @@ pub fn source_schema_changes(
     // The retained copy of a dropped table must stay protected.
     let kept = BTreeSet::from_iter(now.tables.iter().map(|it| it.target.full_name()));
     for object in objects.iter().filter(|item| !item.is_value()) {
-        let is_retained = enables_row_security(object) && !kept.contains(&unquoted(&object.name));
+        let is_retained =
+            object.kind == SchemaObject::ROW_SECURITY && !kept.contains(&unquoted(&object.name));
         if !is_retained && !remaining.contains(&(&object.kind, &object.name)) {
             found.push(dropped_on_source(&object.kind, &object.name, &object.name));
         }

@@ -4,8 +4,8 @@
 //! the manual rules out. Combinations that should work but do not belong in `known_bugs`.
 
 use crate::story::Deployment::{
-    AddColumn, AddIndex, AddTable, DropColumn, DropSequence, DropTable, DropTrigger,
-    ExchangeTables, RecreateTable, RenameTable, RewriteValues, WidenColumn,
+    AddColumn, AddIndex, AddTable, DisableRowSecurity, DropColumn, DropSequence, DropTable,
+    DropTrigger, ExchangeTables, RecreateTable, RenameTable, RewriteValues, WidenColumn,
 };
 use crate::story::{Event, Labels, Setup, Story, label, satisfies};
 
@@ -92,6 +92,7 @@ pub const EXTRA_EVENTS: &[(Event, u64, &str)] = &[
     (Event::Deploy(DropTrigger), 60, "from-postgres same-engine apply cutover !append !truncate !adopt !restore-point"),
     (Event::Deploy(ExchangeTables), 40, "from-postgres same-engine apply|restore !append !truncate !adopt"),
     (Event::ReplaceKey, 60, "from-postgres restore backup !stock-source !standby-source"),
+    (Event::Deploy(DisableRowSecurity), 50, "row-security apply cutover !default-privileges !append !truncate !adopt !restore-point"),
 ];
 
 /// Like [`SETUPS`], but drawn first, and only by the group seeds.

@@ -401,6 +401,7 @@ fn deployment_sql(deployment: Deployment, kind: Kind) -> String {
             references_customer("review", true)
         ),
         Deployment::RenameTable => "ALTER TABLE tag RENAME TO label".into(),
+        Deployment::DisableRowSecurity => "ALTER TABLE customer DISABLE ROW LEVEL SECURITY".into(),
         Deployment::DropTable
         | Deployment::RecreateTable
         | Deployment::RewriteValues
@@ -424,5 +425,6 @@ pub fn changed_names(deployment: Deployment) -> &'static [&'static str] {
         Deployment::DropSequence => &["ticket", "refund"],
         Deployment::DropTrigger => &["audit"],
         Deployment::ExchangeTables => &["blue", "green"],
+        Deployment::DisableRowSecurity => &["ROW LEVEL SECURITY"],
     }
 }

@@ -125,7 +125,7 @@ impl Consequence {
     /// Returns the usual consequence of omitting a definition of `kind`.
     pub fn of_kind(kind: &str) -> Consequence {
         match kind {
-            "row level security of" | "security label" => Consequence::Protection,
+            SchemaObject::ROW_SECURITY | "security label" => Consequence::Protection,
             "check" | "primary key" | "check constraint" | "constraint" | "foreign key"
             | "primary key of" => Consequence::Integrity,
             "index" | "statistics" | "partitioning" | "tablespace" => Consequence::Performance,

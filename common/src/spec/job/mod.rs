@@ -528,6 +528,11 @@ impl JobSpec {
         self.reverse.is_some() && !self.reverses_ddl()
     }
 
+    /// Returns whether the job disables row-level security on its target when the source does.
+    pub fn lifts_row_security(&self) -> bool {
+        self.makes_tables() || self.mirrors_schema()
+    }
+
     /// Returns whether the job creates indexes, keys and other objects on its target.
     pub fn migrates_objects(&self) -> bool {
         !self.has_rows() || self.reverses_ddl()

@@ -194,7 +194,7 @@ fn rename_schemas(
 fn omitted_item(object: &SchemaObject, spec: &JobSpec) -> Item {
     let consequence = match Consequence::of_kind(&object.kind) {
         // On a database, row-level security is enabled when the table is created.
-        _ if object.kind == "row level security of"
+        _ if object.kind == SchemaObject::ROW_SECURITY
             && spec.makes_tables()
             && !spec.target.is_archive() =>
         {

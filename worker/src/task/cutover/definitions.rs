@@ -9,7 +9,7 @@ use common::cdc::refresh_planned_objects::former_objects;
 use common::cutover::{CutoverTask, Side, schema_changes};
 use common::plan::preflight_result::{Check, CheckOutcome, CheckScope};
 use common::protocol::task::TaskResult;
-use common::schema::access_limits::AccessLimits;
+use common::schema::access_limits::{AccessLimits, row_security_by_table};
 use common::schema::{ObjectStage, TableRef, TableSchema};
 use connector_base::shared::preflight::check_result_builders::{check_not_run, format_name_list};
 use connector_base::{Result, Role};
@@ -18,6 +18,7 @@ use super::endpoint::CutoverEndpoint;
 use super::{measure_downtime, new_databases};
 use crate::preflight::{self, access_control::AccessMigration, target_exposure};
 use crate::runtime::work_unit_context::TaskContext;
+use crate::stored_tables::target_objects;
 use crate::task::cdc::find_new_tables;
 use crate::task::inspect::inventory;
 use crate::task::schema::create_foreign_keys::CONSTRAINT_COMMENT;
@@ -159,7 +160,12 @@ async fn check_new_side(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Che
     }
     if plan.surveyed && target.writable()?.enforces_access_limits() {
         // The `definitions` check reports an unreadable catalog.
-        checks.extend(Box::pin(check_row_security(ctx)).await.unwrap_or_default());
+        let check = if spec.reverse.is_some() && !spec.mirrors_schema() {
+            Box::pin(compare_row_security(ctx, step)).await
+        } else {
+            Box::pin(check_row_security(ctx)).await
+        };
+        checks.extend(check.unwrap_or_default());
     }
     if !migrates_grants {
         checks.extend(migration.compare().await?);
@@ -167,8 +173,8 @@ async fn check_new_side(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Che
     Ok(checks)
 }
 
-/// Names the added or altered tables that will have row-level security only on the new side. Nothing
-/// records whether Sterna or an administrator enabled it, so Sterna does not disable it.
+/// Names the added or altered tables that will have row-level security only on the new side. Sterna
+/// does not disable it, because an administrator may have enabled it.
 async fn check_row_security(ctx: &TaskContext) -> Result<Option<Check>> {
     let (plan, spec) = (ctx.plan()?, &ctx.job.spec);
     let altered = schema_check::load_checkpoint(ctx).await?.altered;
@@ -176,7 +182,7 @@ async fn check_row_security(ctx: &TaskContext) -> Result<Option<Check>> {
         return Ok(None);
     }
     let source = ctx.source()?.inspect(Role::Source, spec).await?.objects;
-    let target = ctx.target()?.inspect(Role::Source, spec).await?.objects;
+    let target = target_objects(&*ctx.target()?, spec, altered.values()).await?;
     let [planned, source, target] = [former_objects(plan), &source[..], &target[..]]
         .map(|objects| AccessLimits::default().with_row_security(objects, spec));
     let kept = altered.values().filter(|table| {
@@ -197,6 +203,34 @@ async fn check_row_security(ctx: &TaskContext) -> Result<Option<Check>> {
     )
     .means("the application may see no rows in these tables")
     .fix("-- unless this is intended, run ALTER TABLE ... DISABLE ROW LEVEL SECURITY there");
+    Ok((!names.is_empty()).then_some(check))
+}
+
+/// Names the tables whose row-level security or policies differ between the sides, for reverse
+/// replication that leaves both alone.
+async fn compare_row_security(ctx: &TaskContext, step: &CutoverTask) -> Result<Option<Check>> {
+    let (plan, spec) = (ctx.plan()?, &ctx.job.spec);
+    let active = ctx.source()?.inspect(Role::Source, spec).await?.objects;
+    let new = target_objects(&*ctx.target()?, spec, &plan.tables).await?;
+    let [active, new] = [&active, &new].map(|objects| row_security_by_table(objects));
+    let tables = (0u32..).map(TableNo).zip(&plan.tables);
+    let differing = tables.filter(|(no, table)| {
+        !step.dropped.contains(no)
+            && active.get(&table.source.full_name()) != new.get(&table.target.full_name())
+    });
+    let names = Vec::from_iter(differing.map(|(_, table)| table.target.full_name()));
+    let found = format!(
+        "the new side has other row-level security or policies on {}",
+        format_name_list(&names)
+    );
+    let check = Check::warning(
+        "row-security-differs",
+        CheckScope::Both,
+        Code::Privileges,
+        found,
+    )
+    .means("this job does not update them, so roles may see more or fewer rows after the switch")
+    .fix("-- give these tables the row-level security and policies of the active side");
     Ok((!names.is_empty()).then_some(check))
 }
 

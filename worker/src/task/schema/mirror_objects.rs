@@ -35,6 +35,8 @@ pub async fn sync_for_cutover(ctx: &TaskContext) -> Result<()> {
     if !ctx.target()?.writable()?.enforces_access_limits() {
         return Ok(());
     }
+    let lifted = Box::pin(restricted_ddl::disabled_row_security(ctx)).await?;
+    run_ddl(ctx, lifted).await?;
     let mut unsafe_differences = schema_check::find_schema_changes(ctx).await?;
     unsafe_differences.retain(|difference| restricts_rows(&difference.kind));
     if unsafe_differences.is_empty() {

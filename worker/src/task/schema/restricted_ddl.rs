@@ -97,20 +97,21 @@ async fn define(ctx: &TaskContext, mut work: DdlRequest) -> Result<TaskResult> {
     Ok(TaskResult::Done)
 }
 
-/// Returns the objects that disable row-level security where the job enabled it and the source has
-/// since disabled it. The copy of a table that the source has dropped stays protected.
+/// Returns the objects that lift the planned row-level security as far as the source has since lifted
+/// it. The copy of a table that the source has dropped stays protected.
 pub async fn disabled_row_security(ctx: &TaskContext) -> Result<Vec<SchemaObject>> {
     let (plan, spec) = (ctx.plan()?, &ctx.job.spec);
     let mut removals = row_security_removals(former_objects(plan), &plan.objects);
-    if removals.is_empty() || !spec.makes_tables() {
+    if removals.is_empty() || !spec.lifts_row_security() {
         return Ok(Vec::new());
     }
     let source = ctx.source()?.inspect(Role::Source, spec).await?;
     let open = tables_without_row_security(ctx, &source, |_| true).await?;
-    let tables = plan
-        .tables
-        .iter()
-        .filter(|table| open.contains(&table.source.full_name()));
+    // A table whose row-level security is still enabled can only have lost its FORCE.
+    let current = AccessLimits::default().with_row_security(&plan.objects, spec);
+    let tables = plan.tables.iter().filter(|table| {
+        open.contains(&table.source.full_name()) || current.has_row_security(&table.target)
+    });
     Ok(tables
         .filter_map(|table| removals.remove(&table.target.full_name()))
         .collect())

@@ -12,18 +12,19 @@ use common::base::id::TableNo;
 use common::cdc::refresh_planned_objects::former_objects;
 use common::cdc::{Checkpoint, FollowMode};
 use common::cutover::mirrored_objects::{restricts_rows, track_created, with_renamed_tables};
-use common::plan::Plan;
+use common::plan::{Plan, TablePlan};
 use common::protocol::task::TaskKind;
 use common::schema::SchemaObject;
 use common::schema::access_changes::{SharedAccess, bare_name};
 use common::schema::access_control::{AccessKind, AccessRule, rules_for_job};
 use connector_base::api::access_control::{AccessMode, AccessRequest};
 use connector_base::api::change_stream_and_applier::SAVED_ACCESS_LANE;
-use connector_base::{Error, Inspection, Result, Role, TargetApplier};
+use connector_base::{Error, Inspection, Result, TargetApplier};
 use serde::{Deserialize, Serialize};
 
 use super::restricted_ddl::tables_without_row_security;
 use crate::runtime::work_unit_context::TaskContext;
+use crate::stored_tables::target_objects;
 use crate::task::cdc::lane_session;
 use crate::task::row_scope;
 
@@ -157,11 +158,14 @@ pub async fn dropped_table_rules(
     Ok(rules)
 }
 
-/// Records the privileges of the objects that the job has just created.
+/// Records the privileges and row-level security of the objects that the job has just created.
 pub async fn record_initial(ctx: &TaskContext) -> Result<()> {
     let mut initial = SavedAccess::default();
     if replicates_restrictions(ctx)? {
-        update_privileges(ctx, ctx.plan()?, &mut initial).await?;
+        let plan = ctx.plan()?;
+        update_privileges(ctx, plan, &mut initial).await?;
+        let (shared, tables) = (&mut initial.shared, (0u32..).map(TableNo).zip(&plan.tables));
+        shared.record_row_security(&ctx.job.spec, tables, &plan.objects);
     }
     if initial.shared == SharedAccess::default() && initial.table_rules.is_empty() {
         return Ok(());
@@ -170,6 +174,31 @@ pub async fn record_initial(ctx: &TaskContext) -> Result<()> {
     row.access.shared = initial.shared;
     row.access.table_rules = initial.table_rules;
     row.save().await
+}
+
+/// Records the row-level security with which a reload has just created the `added` tables. The source
+/// may disable it before the next poll.
+pub async fn record_added_tables(ctx: &TaskContext, added: &[(TableNo, &TablePlan)]) -> Result<()> {
+    if added.is_empty() || !replicates_restrictions(ctx)? {
+        return Ok(());
+    }
+    let spec = &ctx.job.spec;
+    let record = async {
+        let tables = Vec::from_iter(added.iter().map(|(_, table)| *table));
+        let objects = target_objects(&*ctx.target()?, spec, tables).await?;
+        let mut row = AccessRow::open(ctx).await?;
+        let shared = &mut row.access.shared;
+        shared.record_row_security(spec, added.iter().copied(), &objects);
+        row.save().await
+    };
+    match record.await {
+        // The tables then stay protected, and a cutover warns about them.
+        Err(error) if error.class == ErrorClass::Permanent => {
+            tracing::warn!(lease = %ctx.lease, %error, "cannot record the row-level security of added tables");
+            Ok(())
+        }
+        recorded => recorded,
+    }
 }
 
 /// Repeats the revocations and the new row-level security of the `source` on the target.
@@ -184,11 +213,11 @@ pub async fn replicate_restrictions(
     let plan = ctx.altered_plan(&checkpoint.altered).await?;
     let mut row = AccessRow::open(ctx).await?;
     let shared = &mut row.access.shared;
-    let secured = shared.secured_tables(&plan);
+    let secured = shared.secured_tables(&plan, &ctx.job.spec);
     let opened = tables_without_row_security(ctx, source, |name| secured.contains(name)).await?;
     let (target, spec, mut existing) = (ctx.target()?, &ctx.job.spec, Vec::new());
     if source.objects.iter().any(|it| restricts_rows(&it.kind)) {
-        existing = target.inspect(Role::Source, spec).await?.objects;
+        existing = target_objects(&*target, spec, &plan.tables).await?;
     }
     let mut statements =
         shared.update_row_security(&plan, spec, &opened, [&source.objects, &existing]);

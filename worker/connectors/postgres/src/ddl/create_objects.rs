@@ -411,7 +411,7 @@ fn target_object_state(
     // An object without undo statements is a setting, and is applied again. Equal row-level security
     // is not, because that takes ownership of a table that may be a provider's.
     let is_in_effect = |found: &[String]| {
-        object.kind == "row level security of" && found == object.statements.as_slice()
+        object.kind == SchemaObject::ROW_SECURITY && found == object.statements.as_slice()
     };
     let found = existing.get(&object_key(object)).filter(|found| {
         !object.undo.is_empty() || object.is_administrative() || is_in_effect(found.as_slice())

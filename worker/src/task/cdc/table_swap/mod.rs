@@ -125,14 +125,18 @@ async fn swap_tables<'a>(
         return Err(error);
     }
     fault_injection::point(Fault::JoinAfterExchange).await?;
-    if ctx.job.spec.reverses_ddl() {
-        // The swap has happened, so only a retry can finish it.
-        let finished = Box::pin(finish_mirrored_swap(ctx, &joining)).await;
-        finished.map_err(|error| Error {
-            class: ErrorClass::Transient,
-            ..error
-        })?;
-    }
+    let finished = if ctx.job.spec.reverses_ddl() {
+        Box::pin(finish_mirrored_swap(ctx, &joining)).await
+    } else {
+        let added = joining.tables.range(TableNo(buffer.plans().len() as u32)..);
+        let added = Vec::from_iter(added.map(|(no, table)| (*no, table)));
+        Box::pin(saved_access::record_added_tables(ctx, &added)).await
+    };
+    // The swap has happened, so only a retry can finish it.
+    finished.map_err(|error| Error {
+        class: ErrorClass::Transient,
+        ..error
+    })?;
     let dropped = dropped_foreign_keys::find_dropped_keys(ctx, joining.foreign_keys).await?;
     buffer.table_editor().finish_swap(ctx, dropped).await?;
     Ok(buffer)
