@@ -3,6 +3,7 @@
 //! layout.
 
 mod engine_isolation;
+mod frozen_crate;
 mod import_cycles;
 mod layout;
 mod prose;
@@ -503,10 +504,16 @@ fn rust_sources() -> BTreeMap<String, String> {
 }
 
 /// Returns the content of every text file in the project, keyed by relative path. Build output,
-/// state directories, `.git` and `Cargo.lock` are skipped.
+/// state directories, `.git`, `Cargo.lock` and the frozen sources are skipped.
 fn text_files() -> BTreeMap<String, String> {
+    let mut all = text_files_in(root());
+    all.retain(|path, _| !path.starts_with(frozen_crate::SOURCE_FOLDER));
+    all
+}
+
+fn text_files_in(folder: PathBuf) -> BTreeMap<String, String> {
     let mut found = BTreeMap::new();
-    let mut dirs = vec![root()];
+    let mut dirs = vec![folder];
     while let Some(dir) = dirs.pop() {
         for entry in std::fs::read_dir(dir).expect("readable").flatten() {
             let path = entry.path();

@@ -1,0 +1,118 @@
+//! The result of scanning rows, which workers report and the coordinator adds up.
+
+use serde::{Deserialize, Serialize};
+
+use crate::plan::data_loss::Loss;
+use crate::schema::StoredForm;
+
+/// Number of examples kept for each problem of a column.
+const EXAMPLES_MAX: usize = 3;
+
+/// What is wrong with a value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ValueProblem {
+    Loss(Loss),
+    OutOfRange,
+    Null,
+    StorageLimit,
+    RuleFailed,
+    LongKey,
+    Utf8InLatin1,
+}
+
+/// A job setting that resolves a problem of a column, a table or the whole job.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Resolution {
+    Cast(String),
+    StoredAs(StoredForm),
+    Encoding(String),
+    Drop,
+    Computed {
+        type_name: String,
+        expression: String,
+    },
+    Accept(Loss),
+    ExcludeTable,
+    InfiniteZeroDates,
+    SourceEncoding(String),
+    TruncateTarget,
+}
+
+/// A row with a problem.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Example {
+    /// The row's key, such as `id = "5"`; empty if it has none or it is masked.
+    pub key: String,
+    /// The quoted start of the value; `None` if it is NULL or masked.
+    pub value: Option<String>,
+}
+
+/// The values of a column that have the same problem.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProblemCount {
+    pub problem: ValueProblem,
+    pub count: u64,
+    pub examples: Vec<Example>,
+}
+
+/// The problems of one column in the rows scanned so far. An entry without problems means that a
+/// value fits the planned type, but not the type that a decision would propose.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ColumnProblems {
+    /// The source name; empty for the table's filter.
+    pub column: String,
+    pub problems: Vec<ProblemCount>,
+    /// The settings with which all of these values fit unchanged, best first.
+    pub resolutions: Vec<Resolution>,
+}
+
+impl ColumnProblems {
+    /// Counts values with a problem. `examples` is consumed only as far as needed.
+    pub(super) fn add(
+        &mut self,
+        problem: ValueProblem,
+        count: u64,
+        examples: impl IntoIterator<Item = Example>,
+    ) {
+        let known = self
+            .problems
+            .binary_search_by_key(&problem, |it| it.problem);
+        let index = known.unwrap_or_else(|index| {
+            self.problems.insert(
+                index,
+                ProblemCount {
+                    problem,
+                    count: 0,
+                    examples: Vec::new(),
+                },
+            );
+            index
+        });
+        let entry = &mut self.problems[index];
+        entry.count += count;
+        let missing = EXAMPLES_MAX.saturating_sub(entry.examples.len());
+        entry.examples.extend(examples.into_iter().take(missing));
+    }
+}
+
+/// Adds the problems of another range of the same table.
+pub fn merge_problems(total: &mut Vec<ColumnProblems>, range: Vec<ColumnProblems>) {
+    for found in range {
+        let Some(known) = total.iter_mut().find(|it| it.column == found.column) else {
+            total.push(found);
+            continue;
+        };
+        if known.problems.is_empty() {
+            known.resolutions = found.resolutions;
+        } else if !found.problems.is_empty() {
+            known
+                .resolutions
+                .retain(|it| found.resolutions.contains(it));
+        }
+        for entry in found.problems {
+            known.add(entry.problem, entry.count, entry.examples);
+        }
+    }
+}

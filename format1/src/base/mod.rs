@@ -1,0 +1,15 @@
+//! Basic types and utilities: ids, error codes, limits, retry backoff, glob patterns and fault
+//! injection.
+
+pub mod count_formatting;
+pub mod did_you_mean;
+pub mod error_code;
+pub mod glob_pattern;
+pub mod id;
+pub(crate) mod legacy_messages;
+pub mod limits;
+pub mod log_position;
+pub mod remedy;
+pub mod retry;
+pub mod secret_ref;
+pub mod shell_quoting;

@@ -1,0 +1,168 @@
+//! Engine-independent types for change data capture (CDC): change log positions, row changes,
+//! checkpoints and replication progress.
+
+pub mod foreign_key_cascade;
+pub mod lineage;
+pub mod refresh_planned_objects;
+mod stale_table;
+mod untraced_cascades;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+pub use self::stale_table::StaleCause;
+use crate::archive::SchemaChange;
+use crate::base::id::{JobUid, Millis, TableNo};
+pub use crate::base::log_position::{LogOrder, Position};
+use crate::plan::TablePlan;
+pub use crate::spec::job::{DriftMode, FollowMode};
+
+/// The position at which CDC starts. The source retains its change log from here on, and every
+/// transaction that was open when the position was taken has ended.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StartPosition {
+    pub position: Position,
+    /// The identity of the source server, such as its system identifier and timeline or its server
+    /// UUID. It is checked on every connection.
+    pub identity: String,
+}
+
+/// A CDC checkpoint. It is stored on the target in the same transaction as the changes that it
+/// covers.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Checkpoint {
+    pub position: Position,
+    /// Source commit time of the last applied transaction, in Unix milliseconds.
+    pub committed_at: Millis,
+    /// Tables that have received changes since the initial copy.
+    pub touched: BTreeSet<TableNo>,
+    pub counts: ChangeCounts,
+    /// Updated plans of tables altered on the source after planning. They describe both source and
+    /// target from `position` on.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub altered: BTreeMap<TableNo, TablePlan>,
+    #[serde(default, skip_serializing_if = "UnreplicatedTables::is_empty")]
+    pub apart: UnreplicatedTables,
+    /// For each reloaded table, the position up to which its new copy already contains the changes.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub since: BTreeMap<TableNo, LogOrder>,
+    /// Tables that may contain orphaned rows on the target, because the source did not log the
+    /// foreign key cascade when a parent row was removed.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub orphaned: BTreeSet<TableNo>,
+    /// Tables that were truncated between the snapshots of their hash classes. All later changes
+    /// apply to them, whatever those snapshots contained.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub truncated: BTreeSet<TableNo>,
+    /// Set once a resync has repaired the tables.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resynced: Option<Box<Resynced>>,
+    /// The table swap in progress, which replaces tables with their reloaded copies.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub joining: Option<Box<PendingSwap>>,
+    /// Archives only: the source's [`StartPosition::identity`], for the job that continues from
+    /// this checkpoint.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub identity: Option<String>,
+    /// Archives only: the source's clock time just before the end position of its change log was
+    /// queried.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub clock: Option<Millis>,
+    /// The schema changes that an incremental backup has found so far, in log order. Other jobs list
+    /// the last change that has left each table unverified.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub schema_changes: Vec<SchemaChange>,
+}
+
+/// For each table without a key, the source snapshot that a resync made the target equal to.
+pub type ResyncSnapshots = BTreeMap<TableNo, String>;
+
+/// What the replay after a resync must know about the repaired tables.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Resynced {
+    /// These replace the snapshots in the ledger. Each becomes empty once the replay has ended.
+    pub snapshots: ResyncSnapshots,
+    /// Whether the target enforces secondary unique indexes during the replay, unlike after a copy.
+    pub has_unique_indexes: bool,
+}
+
+/// Tables that match the job's patterns but are not being replicated.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnreplicatedTables {
+    /// Suspended tables, whose changes are skipped until they are reloaded or synced.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub aside: BTreeMap<TableNo, TableSuspension>,
+    /// Tables created on the source after planning.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub newcomers: BTreeSet<String>,
+}
+
+impl UnreplicatedTables {
+    pub fn is_empty(&self) -> bool {
+        self.aside.is_empty() && self.newcomers.is_empty()
+    }
+
+    /// Returns whether every selected table that still exists on the source is being replicated.
+    pub fn is_all_followed(&self) -> bool {
+        self.newcomers.is_empty() && self.aside.values().all(|table| table.gone)
+    }
+
+    /// Adds the suspended and new tables of `other`. The need for a reload overrides staleness.
+    pub fn merge(&mut self, other: &UnreplicatedTables) {
+        for (no, table) in &other.aside {
+            let known = self.aside.entry(*no).or_insert_with(|| table.clone());
+            if known.stale_cause().is_some() && table.stale_cause().is_none() {
+                known.clone_from(table);
+            }
+        }
+        self.recall_gone(other);
+        self.newcomers.extend(other.newcomers.iter().cloned());
+    }
+
+    /// Marks as dropped each suspended table that `other` records as dropped.
+    pub fn recall_gone(&mut self, other: &UnreplicatedTables) {
+        for (no, table) in &mut self.aside {
+            table.gone |= other.aside.get(no).is_some_and(|known| known.gone);
+        }
+    }
+}
+
+/// The reason why replication of a table is suspended.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TableSuspension {
+    pub why: String,
+    /// Whether the table was dropped on the source. The target table keeps its rows.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub gone: bool,
+}
+
+/// The intent record of a table swap after a reload. It is written before the swap, so that a retry
+/// can complete it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PendingSwap {
+    /// The reload job that copied the tables.
+    pub job: JobUid,
+    /// The position up to which the new copies contain all changes.
+    pub at: LogOrder,
+    pub tables: BTreeMap<TableNo, TablePlan>,
+    /// Foreign keys from or to these tables that exist only on the target. After the swap, only
+    /// those that were lost.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub foreign_keys: Vec<String>,
+}
+
+/// Counts of source transactions and of row changes by kind.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChangeCounts {
+    pub transactions: u64,
+    pub inserts: u64,
+    pub updates: u64,
+    pub deletes: u64,
+}
+
+impl ChangeCounts {
+    pub fn rows(&self) -> u64 {
+        self.inserts + self.updates + self.deletes
+    }
+}

@@ -1,0 +1,51 @@
+//! Decides how the members of a split or merge divide the database that they share.
+//!
+//! Each member writes only the rows of its shard there, and only the primary writes reference tables.
+
+use super::{Side, WriteBlockMethod};
+use crate::plan::Plan;
+use crate::spec::group::{GroupKind, GroupMember};
+use crate::spec::job::JobSpec;
+
+impl GroupMember {
+    /// Returns the side on which all members have the same database.
+    pub fn shared_side(&self) -> Option<Side> {
+        match self.kind {
+            GroupKind::Server(_) => None,
+            GroupKind::Split(_) => Some(Side::Source),
+            GroupKind::Merge(_) => Some(Side::Target),
+        }
+    }
+
+    /// Returns whether every row belongs to one known member, so that the group owns whole tables.
+    pub fn has_shards(&self) -> bool {
+        self.shard_map().is_some_and(|map| map.method.is_some())
+    }
+
+    /// Returns whether the primary has the same tables on `side`, and acts on them for this member.
+    pub fn leaves_to_primary(&self, side: Side) -> bool {
+        !self.is_primary() && side.is_source() && self.shared_side() == Some(side)
+    }
+
+    /// Returns whether the primary's write block on `side` also covers this member.
+    pub fn delegates_write_block(&self, spec: &JobSpec, side: Side) -> bool {
+        // An engine without schemas can make only its whole server read-only.
+        let blocks_server = matches!(self.kind, GroupKind::Server(_))
+            && spec.cutover.stop == WriteBlockMethod::ReadOnly
+            && spec
+                .source
+                .engine()
+                .is_some_and(|it| !it.facts().has_schemas);
+        self.leaves_to_primary(side) || (blocks_server && side.is_source() && !self.is_primary())
+    }
+}
+
+impl Plan {
+    /// Returns whether the job replicates a shard into the database that its siblings also write.
+    pub fn merges_shard(&self, spec: &JobSpec) -> bool {
+        let feeds = spec.reverse.as_ref().map_or(Side::Target, |it| it.feeds);
+        let mut group = self.strategy.group.iter();
+        spec.purpose.is_migration()
+            && group.any(|it| it.has_shards() && it.shared_side() == Some(feeds))
+    }
+}

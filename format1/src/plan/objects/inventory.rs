@@ -1,0 +1,57 @@
+//! Completes the inventory of an inspection with what the planner leaves out.
+
+use std::collections::BTreeSet;
+
+use super::unsupported_kind_reason;
+use crate::plan::Plan;
+use crate::schema::Omission;
+use crate::schema::inventory::{Disposition, Inventory, Item, Reason};
+use crate::schema::ported_object::PortState;
+use crate::spec::job::JobSpec;
+
+impl Plan {
+    /// Returns what the plan migrates, excludes and omits. The plan of a worker lacks most items.
+    pub fn inventory(&self) -> Inventory {
+        let mut inventory = self.strategy.inventory.clone();
+        let ported = self.ported.iter().filter_map(|object| {
+            let source = &object.source;
+            // An object that appeared during CDC is planned until the job tries to create it.
+            let is_omitted = object.state == PortState::Omitted
+                || unsupported_kind_reason(self, source).is_some();
+            let item = Item::omitted_definition(&source.kind, &source.name, Reason::NoEquivalent);
+            is_omitted.then(|| item.with_note(object.note().unwrap_or_default()))
+        });
+        inventory.withdraw(ported.chain(self.omissions.iter().map(Omission::to_item)));
+        inventory
+    }
+
+    /// Lists items that were counted as migrated, and adds their notes.
+    pub(crate) fn withdraw_items(&mut self, items: impl IntoIterator<Item = Item>) {
+        self.strategy.inventory.withdraw(items);
+        self.strategy.inventory.render_notes(&mut self.notes);
+    }
+
+    /// Updates the inventory for the tables that the reload `added` has added to the job `spec`.
+    pub(crate) fn include_items_of(&mut self, added: &Plan, spec: &JobSpec) {
+        let tables = BTreeSet::from_iter(added.tables.iter().map(|it| it.source.full_name()));
+        let is_part = |item: &Item| item.parent.as_ref().is_some_and(|it| tables.contains(it));
+        let theirs = &added.strategy.inventory;
+        let repeated = BTreeSet::from_iter(theirs.items.iter().map(Item::title));
+        let is_included = |item: &mut Item| {
+            let title = item.title();
+            item.disposition == Disposition::Excluded
+                && !spec.excludes(&title)
+                && match item.kind.as_str() {
+                    "table" => tables.contains(&item.name),
+                    _ => is_part(item) || (item.lacks_table && !repeated.contains(&title)),
+                }
+        };
+        let own = &mut self.strategy.inventory;
+        let included = Vec::from_iter(own.items.extract_if(.., is_included));
+        let outdated = BTreeSet::from_iter(included.iter().map(|it| &it.note));
+        self.notes.retain(|note| !outdated.contains(note));
+        own.extend(included.iter().map(|it| Item::migrated(&it.kind, &it.name)));
+        let parts = theirs.omitted().filter(|it| is_part(it)).cloned();
+        self.withdraw_items(parts.chain(added.omissions.iter().map(Omission::to_item)));
+    }
+}

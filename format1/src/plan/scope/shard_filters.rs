@@ -1,0 +1,264 @@
+//! Derives the row filter of each table from a job's shard map.
+//!
+//! Every table is sharded or a reference table, and table partitions follow their root. A shard's
+//! filter is never an error, and the source can evaluate it in SQL.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::predicate::{ValueKind, cel_column};
+use super::translation::extends_condition;
+use crate::base::glob_pattern::{Pattern, PatternSet};
+use crate::base::id::TableNo;
+use crate::engine::predicate_syntax::is_canonical_uuid;
+use crate::plan::{Plan, TablePlan};
+use crate::row::partition_hash::HashedType;
+use crate::schema::table_hierarchy::TableHierarchy;
+use crate::schema::{CanonicalType, Column, Engine, TableSchema};
+use crate::spec::group::merge::NO_ROWS;
+use crate::spec::group::{ShardMap, ShardMethod, ShardValue};
+use crate::spec::job::JobSpec;
+
+/// Ends a derived filter, so that planning a table again recognizes it.
+pub(super) const MARKER: &str = " // shard key";
+
+/// The compiled table patterns of a map.
+struct KeyPatterns<'a> {
+    map: &'a ShardMap,
+    keys: Vec<(Pattern<'a>, &'a String)>,
+    reference: PatternSet<'a>,
+}
+
+impl<'a> KeyPatterns<'a> {
+    fn new(map: &'a ShardMap) -> Self {
+        KeyPatterns {
+            map,
+            keys: map
+                .keys
+                .iter()
+                .map(|(pattern, key)| (Pattern::stored(pattern), key))
+                .collect(),
+            reference: PatternSet::stored(&map.reference),
+        }
+    }
+
+    /// Returns the shard key of a table whose root is `root`, or `None` for a reference table.
+    fn key<'t>(&self, table: &'t TableSchema, root: &str) -> Result<Option<&'t Column>, String> {
+        let exact = self.map.keys.get(root);
+        match (self.reference.is_match(root), exact) {
+            (true, None) => return Ok(None),
+            (true, Some(_)) => return Err("is in both `keys` and `reference`".to_owned()),
+            (false, _) => {}
+        }
+        let matching = self
+            .keys
+            .iter()
+            .filter(|(pattern, _)| pattern.is_match(root));
+        let matching = BTreeSet::from_iter(matching.map(|(_, key)| *key));
+        if exact.is_none() && matching.len() > 1 {
+            return Err("matches patterns with different shard keys".to_owned());
+        }
+        let name = exact
+            .or(matching.first().copied())
+            .or(self.map.key.as_ref());
+        let name = name.ok_or("has no shard key")?;
+        match table.column(name) {
+            None => Err(format!("has no column {name}")),
+            Some(column) if column.generated.is_some() => {
+                Err(format!("has the generated column {name} as its shard key"))
+            }
+            found => Ok(found),
+        }
+    }
+}
+
+/// Returns the name of each table's partitioned root, or else its own name.
+fn root_names(engine: Engine, tables: &[&TableSchema]) -> Vec<String> {
+    let hierarchy = TableHierarchy::new(engine, tables.iter().copied());
+    let root = |at: usize| tables[hierarchy.line(at).last().unwrap_or(at)].full_name();
+    (0..tables.len()).map(root).collect()
+}
+
+impl ShardMap {
+    /// Returns the CEL condition for the rows of one shard of a valid map, or why `key` is unsuitable.
+    pub fn row_filter(&self, shard: usize, key: &Column) -> Result<String, String> {
+        let (name, count, bounds) = (
+            cel_column(&key.name),
+            self.shards.len(),
+            &self.shards[shard],
+        );
+        let kind = self.suitable_kind(key)?;
+        let test = match self.method {
+            Some(ShardMethod::Hash) | None => {
+                let hashed = match key.canonical {
+                    CanonicalType::Uuid => HashedType::Uuid,
+                    _ => HashedType::Text,
+                };
+                format!("{}({name}, {count}) == {shard}", hashed.function())
+            }
+            Some(ShardMethod::Modulo) if kind == ValueKind::Unsigned => {
+                format!("{name} % {count}u == {shard}u")
+            }
+            // The remainder has the sign of the key.
+            Some(ShardMethod::Modulo) => {
+                format!("{name} % {count} in [{shard}, -{}]", count - shard)
+            }
+            Some(ShardMethod::Range) => {
+                let operand = match kind {
+                    ValueKind::Text => format!("string({name})"),
+                    _ => name.clone(),
+                };
+                let from = bounds
+                    .from
+                    .iter()
+                    .map(|it| format!("{operand} >= {}", it.literal()));
+                let to = bounds
+                    .to
+                    .iter()
+                    .map(|it| format!("{operand} < {}", it.literal()));
+                Vec::from_iter(from.chain(to)).join(" && ")
+            }
+            Some(ShardMethod::List) => {
+                let listed = self
+                    .stated_values()
+                    .filter(|it| bounds.values.contains(it) != bounds.default);
+                let test = format!(
+                    "{name} in [{}]",
+                    Vec::from_iter(listed.map(ShardValue::literal)).join(", ")
+                );
+                if bounds.default {
+                    format!("!({test})")
+                } else {
+                    test
+                }
+            }
+        };
+        Ok(match self.null_shard() == shard {
+            true => format!("({name} == null || {test})"),
+            false => format!("({name} != null && {test})"),
+        })
+    }
+
+    fn suitable_kind(&self, key: &Column) -> Result<ValueKind, String> {
+        let is_list = self.method == Some(ShardMethod::List);
+        let is_text = |value: &ShardValue| matches!(value, ShardValue::Text(_));
+        // A range may end at a prefix of a UUID.
+        let is_uuid = |value: &ShardValue| match value {
+            ShardValue::Text(text) if is_list => is_canonical_uuid(text),
+            ShardValue::Text(text) => *text == text.to_ascii_lowercase(),
+            ShardValue::Integer(_) => false,
+        };
+        let is_suitable = match key.canonical {
+            CanonicalType::Int { .. } => !self.stated_values().any(is_text),
+            _ if self.method == Some(ShardMethod::Modulo) => false,
+            CanonicalType::Text { .. } => self.stated_values().all(is_text),
+            CanonicalType::Enum { .. } => is_list && self.stated_values().all(is_text),
+            CanonicalType::Uuid => self.stated_values().all(is_uuid),
+            _ => false,
+        };
+        ValueKind::from_column(key)
+            .filter(|_| is_suitable)
+            .ok_or_else(|| {
+                format!(
+                    "has the shard key {} of type {}, which does not suit the method or its values",
+                    key.name, key.native_type
+                )
+            })
+    }
+}
+
+/// Combines a table's `own` filter, which may be an earlier result, with that of its shard.
+fn combine(
+    table: &TableSchema,
+    own: Option<&str>,
+    shard: Option<String>,
+) -> Result<Option<String>, String> {
+    match (own, shard.map(|filter| filter + MARKER)) {
+        (Some(own), shard) if own.ends_with(MARKER) => shard
+            .and_then(|shard| extends_condition(own, &shard, table))
+            .map(|_| Some(own.to_owned()))
+            .ok_or_else(|| "was copied with another shard key or key type".to_owned()),
+        (Some(own), Some(shard)) if own.contains("//") => Ok(Some(format!("({own}\n) && {shard}"))),
+        (Some(own), Some(shard)) => Ok(Some(format!("({own}) && {shard}"))),
+        (own, shard) => Ok(shard.or(own.map(str::to_owned))),
+    }
+}
+
+impl JobSpec {
+    /// Returns the row filter that planning gives a table that is no table partition.
+    pub fn expected_filter(&self, table: &TableSchema) -> Option<String> {
+        let shard = self.shard_member().ok().flatten().and_then(|member| {
+            let map = member.shard_map()?;
+            let key = KeyPatterns::new(map)
+                .key(table, &table.full_name())
+                .ok()??;
+            map.row_filter(member.index, key).ok()
+        });
+        let own = self.rule_of(table).and_then(|rule| rule.filter.as_deref());
+        combine(table, own, shard).unwrap_or_else(|_| own.map(str::to_owned))
+    }
+}
+
+impl Plan {
+    /// Returns the map of the job's group, if that is a split or merge.
+    pub fn shard_map(&self) -> Option<&ShardMap> {
+        self.strategy.group.as_ref()?.shard_map()
+    }
+
+    /// Returns whether `table` is a reference table whose rows the primary of the merge provides.
+    pub fn skips_reference_rows(&self, table: &TablePlan) -> bool {
+        let filter = table.rule.as_ref().and_then(|rule| rule.filter.as_deref());
+        filter == Some(NO_ROWS)
+    }
+
+    fn source_roots(&self) -> Vec<String> {
+        root_names(
+            self.source.engine,
+            &Vec::from_iter(self.tables.iter().map(|it| &it.source)),
+        )
+    }
+
+    /// Returns the tables that every member of a split or merge holds in full.
+    pub fn reference_tables(&self) -> BTreeSet<TableNo> {
+        self.shard_map()
+            .map(|map| self.reference_tables_in(map))
+            .unwrap_or_default()
+    }
+
+    fn reference_tables_in(&self, map: &ShardMap) -> BTreeSet<TableNo> {
+        let patterns = PatternSet::stored(&map.reference);
+        let roots = (0u32..).map(TableNo).zip(self.source_roots());
+        roots
+            .filter(|(_, root)| patterns.is_match(root))
+            .map(|(no, _)| no)
+            .collect()
+    }
+
+    /// Returns the source's key column of each table that `map` shards.
+    pub fn shard_keys(&self, map: &ShardMap) -> BTreeMap<TableNo, &Column> {
+        let patterns = KeyPatterns::new(map);
+        let roots = (0u32..).map(TableNo).zip(self.source_roots());
+        roots
+            .filter_map(|(no, root)| Some((no, patterns.key(&self.table(no).source, &root).ok()??)))
+            .collect()
+    }
+
+    /// Returns whether the rules of `new` differ only in the shard map's patterns, and these assign
+    /// the planned tables as before.
+    pub(crate) fn keeps_shards(&self, old: &JobSpec, new: &JobSpec) -> bool {
+        let placement = |spec: &JobSpec| {
+            let member = spec.shard_member().ok()?.or_else(|| spec.merge_member())?;
+            let map = member.shard_map()?;
+            Some((
+                spec.fills_shard(),
+                member.index,
+                map.method,
+                map.shards.clone(),
+                self.shard_keys(map),
+                self.reference_tables_in(map),
+                map.method.is_none() && map.keeps_target_rows,
+            ))
+        };
+        placement(old).is_some_and(|before| Some(before) == placement(new))
+            && old.rules[1..] == new.rules[1..]
+    }
+}

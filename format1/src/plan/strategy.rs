@@ -1,0 +1,117 @@
+//! The planner's choices on how a job's work is divided and scheduled.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::id::TableNo;
+use crate::plan::foreign_keys::CutoverKeys;
+use crate::schema::TableSchema;
+use crate::schema::inventory::Inventory;
+use crate::schema::log_gap::LogGap;
+use crate::spec::group::GroupMember;
+use crate::spec::job::JobSpec;
+
+/// How a plan's work is divided into partitions and tasks.
+///
+/// The default is the behavior of older versions. Their Raft logs name work units by number, so
+/// replaying them must create the same units.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PlanStrategy {
+    /// The group of the job, for code that has only the plan.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub group: Option<GroupMember>,
+    /// For the primary of a server group, the selected databases that the target had at planning.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unrelated_databases: Vec<String>,
+    /// Maximum number of hash slices in which a table is compared. Without it, workers split no
+    /// comparison.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub comparison_slices: Option<u32>,
+    /// Whether tables are indexed and read back during the copy, small tables share tasks, and the
+    /// target is analyzed.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub overlaps_phases: bool,
+    /// Whether an early read-back uses the target's page ranges even if key ranges apply.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub reads_back_by_pages: bool,
+    /// Small tables that are copied together, one transaction per group.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub table_groups: Vec<Vec<TableNo>>,
+    /// For each listed table, the tables whose copies must be committed before its own starts.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub copied_after: BTreeMap<TableNo, BTreeSet<TableNo>>,
+    /// The number of source connections that the holders of a snapshot may keep open.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub snapshot_sessions_max: Option<u32>,
+    /// Whether a task watches the source's change log during the copy and the index builds.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub retains_log: bool,
+    /// Whether an automatic resync compares all tables before it writes, as a requested one does.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub plans_automatic_resyncs: bool,
+    /// Whether the job syncs stale tables by itself, and a sync also restores definitions.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub syncs_tables: bool,
+    /// Whether a table that is only read back also has its NULL counts and its stored generated
+    /// columns checked against the source.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub checks_columns: bool,
+    /// Whether row digests normalize JSON in native form too. Never set for a backup, whose manifest
+    /// stores the digests.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub normalizes_json: bool,
+    /// Whether the comparison after CDC may skip the rows that neither side has changed.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub compares_changed_rows: bool,
+    /// Whether write blocks and reverse replication follow the job's scope, and the active side's
+    /// triggers are dropped after each cutover attempt.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub scopes_write_blocks: bool,
+    /// Whether the job creates the plan's ported objects, and updates their list during CDC.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub ports_objects: bool,
+    /// The source names of the tables that are deferred because of cascades or, in reverse replication,
+    /// because the forward direction defers them.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub assigned_log_gaps: BTreeMap<String, LogGap>,
+    /// The source names of the shared tables that had no row matching their filter, or no row at all,
+    /// when the job was planned or first tried to add them.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub claimed_tables: BTreeSet<String>,
+    /// The source names of the tables with a cascading foreign key to a table outside the job, or with
+    /// inexact text keys. `None` if the source logs cascades, or no table has such an action.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub untraced_children: Option<BTreeSet<String>>,
+    /// The foreign keys that wait for the cutover or completion, apart from those of deferred tables.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cutover_keys: Option<CutoverKeys>,
+    /// The source names of the tables of unknown ownership.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub shared_tables: BTreeSet<String>,
+    /// Whether the job created a target table, for the tables of which the target mode implies the
+    /// opposite.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub created_tables: BTreeMap<TableNo, bool>,
+    /// The columns, indexes and constraints that only earlier plans of a target table had.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub retired_items: BTreeMap<TableNo, TableSchema>,
+    /// What inspection and planning found on the source. `Plan::inventory` returns the whole list.
+    #[serde(skip_serializing_if = "Inventory::is_empty")]
+    pub inventory: Inventory,
+    /// Whether the job keeps its inventory up to date, and requires the acceptance of omissions.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub lists_omissions: bool,
+}
+
+impl PlanStrategy {
+    /// Returns whether the job creates the views, triggers and other objects that its target lacks.
+    pub fn creates_objects(&self, spec: &JobSpec) -> bool {
+        spec.migrates_objects() || (spec.adopt && self.syncs_tables)
+    }
+
+    pub(super) fn is_default(&self) -> bool {
+        *self == PlanStrategy::default()
+    }
+}

@@ -1,0 +1,163 @@
+//! Plans tables again in the context of a job's other tables, and puts the results into its plan.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::data_loss::{Loss, LossAcceptance};
+use super::{Plan, TablePlan};
+use crate::base::glob_pattern::{Pattern, escape};
+use crate::base::id::TableNo;
+use crate::schema::difference::{ColumnOrigin, ColumnOrigins};
+use crate::schema::{PartitionRole, TableSchema};
+use crate::spec::job::JobSpec;
+use crate::spec::transform_rules::index_rules;
+
+impl Plan {
+    /// Records what the target of table `no` loses with the definition `new`.
+    pub(crate) fn record_retired_items(&mut self, no: TableNo, new: &TableSchema) {
+        let Some(old) = self
+            .tables
+            .get(no.0 as usize)
+            .filter(|_| self.strategy.syncs_tables)
+        else {
+            return;
+        };
+        let mut retired = self.strategy.retired_items.remove(&no).unwrap_or_default();
+        add_items(&mut retired, &old.target);
+        retired.columns.retain(|it| new.column(&it.name).is_none());
+        retired
+            .indexes
+            .retain(|it| new.indexes.iter().all(|kept| kept.name != it.name));
+        retired.checks.retain(|it| !new.checks.contains(it));
+        retired
+            .foreign_keys
+            .retain(|it| !new.foreign_keys.contains(it));
+        if retired != TableSchema::default() {
+            self.strategy.retired_items.insert(no, retired);
+        }
+    }
+}
+
+fn add_items(table: &mut TableSchema, other: &TableSchema) {
+    table.columns.extend_from_slice(&other.columns);
+    table.indexes.extend_from_slice(&other.indexes);
+    table.checks.extend_from_slice(&other.checks);
+    table.foreign_keys.extend_from_slice(&other.foreign_keys);
+}
+
+impl Plan {
+    /// Replaces and appends tables. What the strategy records by name follows a renamed table.
+    pub fn replace_tables(&mut self, tables: BTreeMap<TableNo, TablePlan>) {
+        let mut renames = BTreeMap::new();
+        for (no, table) in tables {
+            let Some(known) = self.tables.get_mut(no.0 as usize) else {
+                self.tables.push(table);
+                continue;
+            };
+            renames.insert(known.source.full_name(), table.source.full_name());
+            *known = table;
+        }
+        let rename = |name: &String| renames.get(name).unwrap_or(name).clone();
+        let strategy = &mut self.strategy;
+        let sets = [&mut strategy.claimed_tables, &mut strategy.shared_tables];
+        for names in sets.into_iter().chain(strategy.untraced_children.as_mut()) {
+            *names = names.iter().map(rename).collect();
+        }
+        let gaps = strategy.assigned_log_gaps.iter();
+        strategy.assigned_log_gaps = gaps.map(|(name, gap)| (rename(name), *gap)).collect();
+    }
+
+    /// Returns `spec` with its rules under the names that their tables and columns have in this plan.
+    pub(crate) fn with_current_names(&self, spec: &JobSpec) -> JobSpec {
+        let mut spec = spec.clone();
+        if spec.rules.is_empty() || !self.strategy.syncs_tables {
+            return spec;
+        }
+        let stated = std::mem::take(&mut spec.rules);
+        let indexes = index_rules(&stated);
+        spec.rules
+            .extend(stated.first().filter(|rule| rule.is_shard_rule()).cloned());
+        for table in &self.tables {
+            let Some(at) = indexes.get(&table.source.full_name()) else {
+                // A table partition inherits its filter again.
+                let is_inherited = table.source.member == Some(PartitionRole::Leaf);
+                spec.rules
+                    .extend(table.rule.clone().filter(|_| !is_inherited));
+                continue;
+            };
+            let mut rule = stated[*at].clone();
+            rule.columns
+                .retain(|it| table.source.column(&it.column).is_some());
+            // After a cutover, the application may have renamed the target's table and columns.
+            let current = table.rule.as_ref();
+            rule.rename = current.and_then(|it| it.rename.clone());
+            for column in &mut rule.columns {
+                column.rename = current.and_then(|it| it.of(&column.column)?.rename.clone());
+            }
+            for planned in table.rule.iter().flat_map(|it| &it.columns) {
+                if rule.of(&planned.column).is_none() {
+                    rule.columns.push(planned.clone());
+                }
+            }
+            spec.rules.push(rule);
+        }
+        spec
+    }
+}
+
+impl TablePlan {
+    /// Makes `spec` accept this table's accepted losses in its new source definition `now`, in which
+    /// the table and its columns may have other names.
+    pub fn carry_losses(&self, spec: &mut JobSpec, now: &TableSchema, origins: &ColumnOrigins) {
+        let table = now.full_name();
+        for (row, verdict) in self.rows().copied_columns().zip(&self.columns) {
+            let origin = ColumnOrigin::Kept(self.source_name(&row.name).to_owned());
+            let Some((name, _)) = origins.iter().find(|(_, it)| **it == origin) else {
+                continue;
+            };
+            // A cast is accepted only for the type that the user has seen.
+            let has_same_type = now
+                .column(name)
+                .is_some_and(|it| it.native_type == verdict.from);
+            let column = format!("{table}.{name}");
+            for possible in verdict.losses.iter().filter(|it| it.accepted) {
+                let loss = possible.loss;
+                let is_stated = spec
+                    .accept
+                    .iter()
+                    .any(|it| it.loss == loss && Pattern::stored(&it.column).is_match(&column));
+                if !is_stated && (has_same_type || loss != Loss::TypeCast) {
+                    spec.accept.push(LossAcceptance {
+                        loss,
+                        column: escape(&column),
+                    });
+                }
+            }
+            if let Some(reverse) = spec.reverse.as_mut().filter(|_| verdict.unlike) {
+                reverse.unlike.push((table.clone(), name.clone()));
+            }
+        }
+    }
+}
+
+/// Returns the job with the rules that its tables were planned with, including renames added to
+/// match existing target tables.
+pub fn with_planned_rules(
+    spec: &JobSpec,
+    planned: &[TablePlan],
+    tables: &[&TableSchema],
+) -> JobSpec {
+    let mut spec = spec.clone();
+    let names: BTreeSet<String> = tables.iter().map(|table| table.full_name()).collect();
+    let mut indexes = index_rules(&spec.rules);
+    let rules = planned.iter().filter_map(|table| table.rule.as_ref());
+    for rule in rules.filter(|rule| names.contains(&rule.table)) {
+        match indexes.get(&rule.table) {
+            Some(at) => spec.rules[*at].clone_from(rule),
+            None => {
+                indexes.insert(rule.table.clone(), spec.rules.len());
+                spec.rules.push(rule.clone());
+            }
+        }
+    }
+    spec
+}

@@ -1,0 +1,273 @@
+//! The account of a source's contents: each item is migrated, excluded by the user, or omitted.
+//!
+//! Migrated items are only counted. Every other item is listed once, and its note is rendered from
+//! the list. No code reads a note.
+
+mod summary;
+mod transport;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::SchemaObject;
+
+/// The last remedy of a refused omission. It replaces the advice to assess the values.
+pub(crate) const REVIEW_ADVICE: &str = "`sterna plan` lists all omissions with their reasons";
+
+/// One thing that the source holds, and what a job does with it.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Item {
+    /// The kind in lower case, as in [`super::SchemaObject::kind`], such as `table` or `policy`.
+    pub kind: String,
+    /// The display name, as in [`super::SchemaObject::name`].
+    pub name: String,
+    /// The full name of the table that the item belongs to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parent: Option<String>,
+    #[serde(flatten)]
+    pub disposition: Disposition,
+    /// The sentence that reports the item. Several items may share one. Empty if none is needed.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub note: String,
+    /// Whether the item is excluded only because it uses a table that the job does not select.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) lacks_table: bool,
+}
+
+/// What a job does with an item.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", tag = "disposition")]
+pub enum Disposition {
+    Migrated,
+    /// The user's options leave out the item, or the table that it belongs to.
+    Excluded,
+    Omitted {
+        reason: Reason,
+        consequence: Consequence,
+    },
+}
+
+/// Why an item is omitted.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Reason {
+    /// Sterna does not migrate such items.
+    Unsupported,
+    /// The target's engine, flavor or version has no equivalent.
+    NoEquivalent,
+    /// An account may not read or create the item.
+    MissingPrivilege,
+    /// The item uses something that is not migrated.
+    MissingDependency,
+    /// The item is migrated only with an option, such as `--grants`.
+    NotRequested,
+    /// The item is invalid or unusable on the source.
+    Invalid,
+    /// The target refused to create the item.
+    Rejected,
+    /// The item was created or altered after the job was planned.
+    ChangedLater,
+    /// The backup that is restored has omitted the item.
+    NotInBackup,
+    /// Sterna does not know the item's kind.
+    #[serde(other)]
+    UnknownKind,
+}
+
+/// What the target lacks because of an omission, from the most to the least severe.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Consequence {
+    /// Rows that the source stores, and that cannot be computed from migrated rows.
+    Rows,
+    /// A restriction on who can read or change migrated rows.
+    Protection,
+    /// A constraint. The migrated rows are complete.
+    Integrity,
+    /// Something that applications use: a view, routine, trigger, default, setting or privilege.
+    Behavior,
+    /// An index, statistics or a storage option.
+    Performance,
+    /// A comment or another description.
+    Metadata,
+    #[serde(other)]
+    Unknown,
+}
+
+impl Reason {
+    pub fn describe(self) -> &'static str {
+        match self {
+            Reason::Unsupported => "Sterna does not support it",
+            Reason::NoEquivalent => "the target has no equivalent",
+            Reason::MissingPrivilege => "the account lacks a privilege",
+            Reason::MissingDependency => "it uses something that is not migrated",
+            Reason::NotRequested => "the job does not request it",
+            Reason::Invalid => "it is invalid on the source",
+            Reason::Rejected => "the target rejected it",
+            Reason::ChangedLater => "it changed after the job was planned",
+            Reason::NotInBackup => "the backup does not contain it",
+            Reason::UnknownKind => "Sterna does not know its kind",
+        }
+    }
+}
+
+impl Consequence {
+    /// Returns the usual consequence of omitting a definition of `kind`.
+    pub fn of_kind(kind: &str) -> Consequence {
+        match kind {
+            SchemaObject::ROW_SECURITY | "security label" => Consequence::Protection,
+            "check" | "primary key" | "check constraint" | "constraint" | "foreign key"
+            | "primary key of" => Consequence::Integrity,
+            "index" | "statistics" | "partitioning" | "tablespace" => Consequence::Performance,
+            _ if kind.starts_with("comment") => Consequence::Metadata,
+            _ => Consequence::Behavior,
+        }
+    }
+
+    pub fn describe(self) -> &'static str {
+        match self {
+            Consequence::Rows => "rows are lost",
+            Consequence::Protection => "rows lose their protection",
+            Consequence::Integrity => "a constraint is not enforced",
+            Consequence::Behavior => "applications may behave differently",
+            Consequence::Performance => "queries may be slower",
+            Consequence::Metadata => "a description is lost",
+            Consequence::Unknown => "the effect is unknown",
+        }
+    }
+}
+
+impl Item {
+    pub fn migrated(kind: &str, name: &str) -> Item {
+        Item {
+            kind: kind.to_owned(),
+            name: name.to_owned(),
+            parent: None,
+            disposition: Disposition::Migrated,
+            note: String::new(),
+            lacks_table: false,
+        }
+    }
+
+    pub fn excluded(kind: &str, name: &str) -> Item {
+        Item {
+            disposition: Disposition::Excluded,
+            ..Item::migrated(kind, name)
+        }
+    }
+
+    /// Creates the item for an object that an exclude pattern matches.
+    pub(crate) fn excluded_object(object: &SchemaObject) -> Item {
+        Item::excluded(object.owner_kind(), &object.name)
+            .with_note(format!("{} is excluded", object.title()))
+    }
+
+    /// Creates an omitted item with the usual consequence of its kind.
+    pub fn omitted_definition(kind: &str, name: &str, reason: Reason) -> Item {
+        Item::omitted(kind, name, reason, Consequence::of_kind(kind))
+    }
+
+    /// Creates an omitted item with a standard note.
+    pub fn omitted(kind: &str, name: &str, reason: Reason, consequence: Consequence) -> Item {
+        Item {
+            disposition: Disposition::Omitted {
+                reason,
+                consequence,
+            },
+            note: format!("{kind} {name} is not migrated: {}", reason.describe()),
+            ..Item::migrated(kind, name)
+        }
+    }
+
+    #[must_use]
+    pub fn with_note(mut self, note: impl Into<String>) -> Item {
+        self.note = note.into();
+        self
+    }
+
+    /// Returns the consequence of an omitted item.
+    pub fn consequence(&self) -> Option<Consequence> {
+        match self.disposition {
+            Disposition::Omitted { consequence, .. } => Some(consequence),
+            Disposition::Migrated | Disposition::Excluded => None,
+        }
+    }
+
+    /// Returns the kind and name for display, such as `view totals`.
+    pub fn title(&self) -> String {
+        format!("{} {}", self.kind, self.name).trim_end().to_owned()
+    }
+}
+
+/// What a job does with the contents of its source.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Inventory {
+    /// The number of migrated items of each kind.
+    pub migrated: BTreeMap<String, u64>,
+    /// The excluded and omitted items.
+    pub items: Vec<Item>,
+}
+
+impl Inventory {
+    pub fn is_empty(&self) -> bool {
+        self.migrated.is_empty() && self.items.is_empty()
+    }
+
+    pub fn omitted(&self) -> impl Iterator<Item = &Item> {
+        self.items.iter().filter(|it| it.consequence().is_some())
+    }
+
+    /// Counts the migrated ones of `items` and lists the others. An item whose kind and name are
+    /// already listed is skipped, so the first explanation wins.
+    pub fn extend(&mut self, items: impl IntoIterator<Item = Item>) {
+        let mut listed = BTreeSet::from_iter(self.items.iter().map(Item::title));
+        for item in items {
+            if item.disposition != Disposition::Migrated {
+                if listed.insert(item.title()) {
+                    self.items.push(item);
+                }
+            } else if !listed.contains(&item.title()) {
+                *self.migrated.entry(item.kind).or_default() += 1;
+            }
+        }
+    }
+
+    /// Lists `items`, which were counted as migrated.
+    pub fn withdraw(&mut self, items: impl IntoIterator<Item = Item>) {
+        let known = self.items.len();
+        self.extend(items);
+        for item in &self.items[known..] {
+            if let Some(count) = self.migrated.get_mut(&item.kind) {
+                *count = count.saturating_sub(1);
+            }
+        }
+        self.migrated.retain(|_, count| *count > 0);
+    }
+
+    /// Marks the omitted parts of excluded tables as excluded.
+    pub fn inherit_exclusions(&mut self) {
+        let tables = self
+            .items
+            .iter()
+            .filter(|it| it.kind == "table" && it.disposition == Disposition::Excluded);
+        let tables = BTreeSet::from_iter(tables.map(|it| it.name.clone()));
+        for item in &mut self.items {
+            if item.parent.as_ref().is_some_and(|it| tables.contains(it)) {
+                item.disposition = Disposition::Excluded;
+            }
+        }
+    }
+
+    /// Adds the notes of the listed items to `notes`, unless they are there.
+    pub fn render_notes(&self, notes: &mut Vec<String>) {
+        let mut known = BTreeSet::from_iter(notes.iter());
+        let all = self.items.iter().map(|item| &item.note);
+        let new = Vec::from_iter(
+            all.filter(|it| !it.is_empty() && known.insert(*it))
+                .cloned(),
+        );
+        notes.extend(new);
+    }
+}

@@ -1,0 +1,161 @@
+//! Selects a job's source tables and objects according to its include and exclude patterns.
+
+use std::collections::BTreeSet;
+
+use super::JobSpec;
+use crate::base::glob_pattern::{Pattern, PatternSet};
+use crate::schema::table_hierarchy::TableHierarchy;
+use crate::schema::{Engine, SchemaObject, TableSchema};
+
+/// A job's compiled table patterns.
+struct TableFilter<'a> {
+    include: PatternSet<'a>,
+    parent_include: PatternSet<'a>,
+    exclude: PatternSet<'a>,
+}
+
+fn is_match(patterns: &PatternSet<'_>, names: &[&str]) -> bool {
+    names.iter().any(|name| patterns.is_match(name))
+}
+
+/// Returns whether any name matches an include list. An empty list matches everything.
+fn is_included(patterns: &PatternSet<'_>, names: &[&str]) -> bool {
+    patterns.is_empty() || is_match(patterns, names)
+}
+
+impl TableFilter<'_> {
+    /// Returns whether a table is selected by its own name.
+    fn selects(&self, table: &str) -> bool {
+        is_included(&self.include, &[table]) && self.allows(&[table], &[])
+    }
+
+    /// Returns whether a table is within the parent job's selection and not excluded, ignoring the
+    /// include patterns. `line` has the table and its partitioned ancestors, and `inherited` the
+    /// tables from which it inherits.
+    fn allows(&self, line: &[&str], inherited: &[&str]) -> bool {
+        (is_included(&self.parent_include, line) || is_match(&self.parent_include, inherited))
+            && !is_match(&self.exclude, line)
+    }
+}
+
+impl JobSpec {
+    fn table_filter(&self) -> TableFilter<'_> {
+        TableFilter {
+            include: PatternSet::stored(&self.include),
+            parent_include: PatternSet::stored(
+                self.reload.as_ref().map_or(&[], |reload| &reload.within),
+            ),
+            exclude: PatternSet::stored(&self.exclude),
+        }
+    }
+
+    /// Returns the full names of the source tables that the job selects. A pattern that matches a
+    /// partitioned table also selects its table partitions. An include pattern also selects
+    /// inheritance children, because queries on their parent return their rows, unless a rule hides
+    /// data of an ancestor.
+    pub fn choose<'a>(
+        &self,
+        engine: Engine,
+        tables: impl IntoIterator<Item = &'a TableSchema> + Clone,
+    ) -> BTreeSet<String> {
+        let (choice, hierarchy) = (
+            self.table_filter(),
+            TableHierarchy::new(engine, tables.clone()),
+        );
+        let names: Vec<String> = tables.into_iter().map(TableSchema::full_name).collect();
+        // Reload and reverse jobs list each table explicitly. The exception is a table partition
+        // that the reloaded parent would otherwise lack.
+        let is_listed = |lineage: &[&str]| match &self.reload {
+            Some(reload) => lineage.windows(2).all(|pair| {
+                let parent = reload.wholes.get(pair[0]);
+                parent.is_some_and(|parent| parent == pair[1])
+            }),
+            None => self.reverse.is_some(),
+        };
+        // Reloading a parent also reloads its child tables, because they share its columns and
+        // would not match the new copy.
+        let with_children = self.reload.is_some() && self.target.engine() == Some(engine);
+        // A table partition needs its partitioned table on the target, which may be new or renamed.
+        let is_new = |at: &usize| {
+            { self.reload.iter() }
+                .all(|reload| !reload.wholes.values().any(|parent| *parent == names[*at]))
+        };
+        let named = (0..names.len())
+            .filter(|at| with_children && is_match(&choice.include, &[&names[*at]]));
+        let new_parents: BTreeSet<usize> = named
+            .flat_map(|at| hierarchy.line(at).skip(1))
+            .filter(is_new)
+            .collect();
+        let hiding = self.tables_with_hidden_data();
+        let is_taken = |at: &usize| {
+            let lineage: Vec<&str> = hierarchy.line(*at).map(|at| names[at].as_str()).collect();
+            let mut own = lineage[..if is_listed(&lineage) {
+                1
+            } else {
+                lineage.len()
+            }]
+                .to_vec();
+            let ancestors = hierarchy.ancestors(*at).into_iter();
+            let mut inherited = Vec::from_iter(ancestors.map(|at| names[at].as_str()));
+            let follows = inherited.iter().all(|name| !hiding.contains(name));
+            if with_children || (follows && self.reload.is_none() && self.reverse.is_none()) {
+                own.extend_from_slice(&inherited);
+            }
+            inherited.retain(|_| follows);
+            if hierarchy
+                .line(*at)
+                .any(|above| new_parents.contains(&above))
+            {
+                return choice.allows(&lineage, &inherited);
+            }
+            is_included(&choice.include, &own) && choice.allows(&lineage, &inherited)
+        };
+        let taken = (0..names.len()).filter(is_taken);
+        // A comparison needs the root of a table partition to find its shard key.
+        let needs_roots = (self.is_sharded() || self.is_merged()) && !self.purpose.is_migration();
+        let taken = taken.flat_map(|at| {
+            hierarchy
+                .line(at)
+                .filter(move |it| needs_roots || *it == at)
+        });
+        taken.map(|at| names[at].clone()).collect()
+    }
+
+    /// Returns the tables whose rules filter rows or hide values. Inheritance children do not inherit
+    /// such a rule.
+    pub fn tables_with_hidden_data(&self) -> BTreeSet<&str> {
+        let rules = self.rules.iter().filter(|rule| {
+            let mut columns = rule.columns.iter();
+            rule.filter.is_some()
+                || columns.any(|it| it.drop || it.mask.is_some() || !it.null_if.is_empty())
+        });
+        rules.map(|rule| rule.table.as_str()).collect()
+    }
+
+    /// Returns whether [`JobSpec::select`] selects the table with this name.
+    pub fn chooses(&self, table: &str) -> bool {
+        self.chooser()(table)
+    }
+
+    /// Like [`JobSpec::chooses`], but compiles the patterns once for many names.
+    pub(crate) fn chooser(&self) -> impl Fn(&str) -> bool {
+        let filter = self.table_filter();
+        move |table: &str| filter.selects(table)
+    }
+
+    /// Returns whether an exclude pattern matches the table.
+    pub fn excludes(&self, table: &str) -> bool {
+        self.exclude
+            .iter()
+            .any(|glob| Pattern::stored(glob).is_match(table))
+    }
+
+    /// Returns the exclude pattern that matches a non-table object. The pattern must start with the
+    /// object's kind, so that table patterns never match.
+    pub fn excluding(&self, object: &SchemaObject) -> Option<&str> {
+        let (kind, title) = (format!("{} ", object.owner_kind()), object.title());
+        let excludes =
+            |glob: &&String| glob.starts_with(&kind) && Pattern::stored(glob).is_match(&title);
+        self.exclude.iter().find(excludes).map(String::as_str)
+    }
+}

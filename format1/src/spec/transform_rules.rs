@@ -1,0 +1,221 @@
+//! The definitions of a job's transformation rules: renames, row filters, column changes, masks,
+//! computed columns and casts. This module holds only the data; `Transform` applies it to rows.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::cast::{
+    Cast, CastClause, {self},
+};
+use crate::base::glob_pattern::Pattern;
+use crate::row::conversion::Zone;
+use crate::schema::{CanonicalType, Column, StoredForm, TableSchema};
+
+pub use crate::base::secret_ref::SecretRef;
+
+/// The transformation rule for one table.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TableRule {
+    /// The full name of the source table.
+    pub table: String,
+    /// The table's new name on the target.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rename: Option<String>,
+    /// A CEL expression over the source columns. Only rows for which it is true are copied.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub filter: Option<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub columns: Vec<ColumnRule>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub computed: Vec<ComputedColumn>,
+}
+
+impl TableRule {
+    /// Returns whether the rule selects rows and changes nothing else.
+    pub fn only_filters(&self) -> bool {
+        self.filter.is_some()
+            && self.rename.is_none()
+            && self.columns.is_empty()
+            && self.computed.is_empty()
+    }
+
+    /// Returns the rule for a source column, if any.
+    pub fn of(&self, column: &str) -> Option<&ColumnRule> {
+        self.columns.iter().find(|rule| rule.column == column)
+    }
+
+    /// Returns whether `shaped`, whose full name is `full_name`, is the table that this rule
+    /// produces.
+    pub fn makes(&self, shaped: &TableSchema, full_name: &str) -> bool {
+        let Some(name) = &self.rename else {
+            return self.table == full_name;
+        };
+        let same_schema = match &shaped.schema {
+            Some(schema) => { self.table.strip_prefix(schema.as_str()) }
+                .is_some_and(|rest| rest.starts_with('.')),
+            None => !self.table.contains('.'),
+        };
+        *name == shaped.name && same_schema
+    }
+
+    /// Returns the column rule whose output column is called `name`.
+    pub fn behind(&self, name: &str) -> Option<&ColumnRule> {
+        let renamed = |rule: &&ColumnRule| rule.rename.as_deref() == Some(name);
+        let unrenamed = |rule: &&ColumnRule| rule.column == name && rule.rename.is_none();
+        let found = self.columns.iter().find(renamed);
+        found.or_else(|| self.columns.iter().find(unrenamed))
+    }
+
+    /// Returns the rule for a source column, after adding an empty one if there is none.
+    pub fn column_mut(&mut self, column: &str) -> &mut ColumnRule {
+        let known = self.columns.iter().position(|rule| rule.column == column);
+        let index = known.unwrap_or_else(|| {
+            self.columns.push(ColumnRule {
+                column: column.to_owned(),
+                ..ColumnRule::default()
+            });
+            self.columns.len() - 1
+        });
+        &mut self.columns[index]
+    }
+}
+
+/// Maps each table name to the index of its first rule.
+pub(crate) fn index_rules(rules: &[TableRule]) -> BTreeMap<String, usize> {
+    let indexed = rules.iter().enumerate().rev();
+    indexed.map(|(at, rule)| (rule.table.clone(), at)).collect()
+}
+
+impl ColumnRule {
+    /// Returns the column's name on the target.
+    pub fn name(&self) -> &str {
+        self.rename.as_deref().unwrap_or(&self.column)
+    }
+
+    /// Returns the target type that the cast sets, if any.
+    pub fn cast_type(&self) -> Option<&str> {
+        cast::split(self.cast.as_deref()?).0
+    }
+
+    /// Sets the cast's conversion and keeps its type.
+    pub fn set_cast_clause(&mut self, clause: CastClause) {
+        self.cast = Some(Cast::new(self.cast_type(), Some(clause)).to_string());
+    }
+
+    /// Returns whether the rule changes values by trim, null_if or mask.
+    pub fn changes_values(&self) -> bool {
+        self.trim.is_some() || !self.null_if.is_empty() || self.mask.is_some()
+    }
+}
+
+/// The transformation rule for one column. Its steps run in this order: encoding, trim, null_if,
+/// mask, cast.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ColumnRule {
+    /// The name of the source column.
+    pub column: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rename: Option<String>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub drop: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub trim: Option<Trim>,
+    /// Values that become NULL, compared as canonical text.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub null_if: Vec<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mask: Option<Mask>,
+    /// The native target type and the conversion, as a [`Cast`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(with = "cast::stored::optional")]
+    pub cast: Option<String>,
+    /// The form of the source values, such as the unit of a duration.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stored_as: Option<StoredForm>,
+    /// The real encoding of the source text. It overrides that of the job.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub encoding: Option<String>,
+}
+
+/// The sides of a string from which white space is removed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Trim {
+    Both,
+    Left,
+    Right,
+}
+
+/// The method of masking a column's values. NULL stays NULL.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Mask {
+    /// Replace each value with the lower-case hexadecimal HMAC-SHA-256 of its canonical text, keyed
+    /// with the salt. Equal values stay equal, even across tables.
+    Hash { salt: SecretRef },
+    /// Replace every value with the same string.
+    Redact { with: String },
+}
+
+/// An additional target column whose values are computed from the source row.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ComputedColumn {
+    pub column: String,
+    /// The column's native target type.
+    pub ty: String,
+    /// A CEL expression over the source columns.
+    pub expression: String,
+}
+
+/// A job-wide cast from a source type to a target type.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TypeCast {
+    /// A case-insensitive glob over native source type names, such as `tinyint(1)*`, or the class
+    /// `case-insensitive`, whose columns the planner selects.
+    #[serde(with = "cast::stored")]
+    pub from: String,
+    /// The native target type and the conversion, as a [`Cast`].
+    #[serde(with = "cast::stored")]
+    pub to: String,
+}
+
+impl TypeCast {
+    /// Returns the target type that the cast sets, if any.
+    pub fn type_name(&self) -> Option<&str> {
+        cast::split(&self.to).0
+    }
+
+    /// Returns the conversion that the cast requests. Job validation rejects an invalid one.
+    pub fn clause(&self) -> Option<CastClause> {
+        Cast::parse(&self.to).ok()?.clause
+    }
+
+    pub fn is_case_insensitive_class(&self) -> bool {
+        self.from == cast::CASE_INSENSITIVE
+    }
+
+    /// Returns whether the cast is a conversion for all types, which every other cast overrides.
+    pub(crate) fn is_fallback(&self) -> bool {
+        self.from == cast::ALL_TYPES && self.type_name().is_none()
+    }
+
+    /// Returns the zone if the cast holds the job's `time_zone`.
+    pub(super) fn job_time_zone(&self) -> Option<Zone> {
+        self.clause()
+            .filter(|_| self.is_fallback())?
+            .into_time_zone()
+    }
+
+    /// Returns whether the cast applies to the column. `json` also matches MariaDB's JSON columns,
+    /// which its catalog reports as LONGTEXT.
+    pub fn takes_column(&self, column: &Column) -> bool {
+        self.takes(&column.native_type)
+            || (column.canonical == CanonicalType::Json && self.takes("json"))
+    }
+
+    /// Returns whether the cast applies to this native type.
+    pub fn takes(&self, native_type: &str) -> bool {
+        Pattern::stored_ignoring_case(&self.from).is_match(native_type)
+    }
+}

@@ -1,0 +1,3 @@
+//! Engine-independent handling of SQL text.
+
+pub mod lexer;

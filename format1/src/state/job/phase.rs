@@ -1,0 +1,56 @@
+//! The phases of a job, in order.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// The current phase of a job, as recorded in the replicated state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Phase {
+    /// Preflight checks and catalog inspection. Ends with the result of the inspect task.
+    Checking,
+    /// The leader builds the plan. Ends with `AdoptPlan` or `RefusePlan`.
+    Planning,
+    /// The fence, ledger and target tables are created, and any CDC start position is established.
+    /// This is the first phase that changes the target.
+    Creating,
+    /// Partitions are copied with two-phase commit. Concurrent changes are then replayed or,
+    /// without CDC, the source is checked for writes.
+    Copying,
+    /// Secondary indexes are built, then foreign keys.
+    Indexing,
+    /// Source changes are replicated continuously, until the job is completed or cut over.
+    Following,
+    /// The target is read back and checked. A verification job reads both source and target.
+    Verifying,
+    /// Ranges of the target are made equal to the source's.
+    Repairing,
+    /// A cutover has occurred, and `Job::authority` is the active side. A separate job replicates
+    /// to the other side. Ends with `Complete`.
+    CutOver,
+    Completed,
+    /// Stopped by an error. `SetIntent(Run)` resumes the job where it stopped.
+    Failed,
+    Cancelled,
+}
+
+impl Phase {
+    /// Returns whether the job is completed, failed or cancelled.
+    pub fn is_ended(self) -> bool {
+        matches!(self, Phase::Completed | Phase::Failed | Phase::Cancelled)
+    }
+}
+
+impl fmt::Display for Phase {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Debug::fmt(self, f)
+    }
+}
+
+/// The final outcome of a job whose cleanup is still running.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Ending {
+    Completed,
+    Failed,
+    Cancelled,
+}

@@ -1,0 +1,156 @@
+//! Selects the columns of two checks that do not rely on the copy's expressions: the servers' NULL
+//! counts, and the comparison of the stored generated columns that the target computes.
+
+use crate::base::glob_pattern::Pattern;
+use crate::plan::TablePlan;
+use crate::plan::data_loss::ColumnVerdict;
+use crate::schema::{Column, TableSchema};
+use crate::spec::job::JobSpec;
+use crate::spec::transform_rules::ColumnRule;
+
+/// Returns whether a column is generated and stored. System versioning is not an expression.
+pub(crate) fn is_stored_generated(column: &Column) -> bool {
+    let generated = column.generated.as_ref();
+    generated.is_some_and(|it| it.stored && !["ROW START", "ROW END"].contains(&&*it.expression))
+}
+
+impl TablePlan {
+    /// Returns the position in the written rows of the source's copied column `at`, unless the job
+    /// drops it or may change its values.
+    fn unchanged_position(
+        &self,
+        mut at: usize,
+        column: &Column,
+        is_converted: fn(&ColumnVerdict) -> bool,
+    ) -> Option<usize> {
+        if let Some(rule) = &self.rule {
+            let own = rule.of(&column.name);
+            if own.is_some_and(|own| own.drop || own.changes_values()) {
+                return None;
+            }
+            let name = own.map_or(&*column.name, ColumnRule::name);
+            at = self
+                .rows()
+                .copied_columns()
+                .position(|it| it.name == name)?;
+        }
+        let is_changed = self.columns.get(at).is_some_and(|verdict| {
+            verdict.unlike || is_converted(verdict) || verdict.losses.iter().any(|it| it.accepted)
+        });
+        (!is_changed).then_some(at)
+    }
+
+    /// Returns whether a generation expression may read a column whose values the job changes.
+    fn changes_generation_inputs(&self, is_converted: fn(&ColumnVerdict) -> bool) -> bool {
+        let generated = self
+            .rows()
+            .columns
+            .iter()
+            .filter_map(|it| it.generated.as_ref());
+        generated
+            .map(|it| it.expression.to_lowercase())
+            .any(|expression| {
+                self.source
+                    .copied_columns()
+                    .enumerate()
+                    .any(|(at, column)| {
+                        (expression.is_empty()
+                            || mentions(&expression, &column.name.to_lowercase()))
+                            && self.unchanged_position(at, column, is_converted).is_none()
+                    })
+            })
+    }
+
+    /// Returns whether a column of the rows is generated, and either side stores its values.
+    pub(crate) fn has_stored_result(&self, column: &Column) -> bool {
+        let is_virtual = column.generated.as_ref().is_some_and(|it| !it.stored);
+        is_stored_generated(column)
+            || (is_virtual
+                && self
+                    .target
+                    .column(&column.name)
+                    .is_some_and(is_stored_generated))
+    }
+
+    /// Returns whether the target may compute other values for a generated column of the rows.
+    pub(crate) fn may_recompute(&self, column: &Column, spec: &JobSpec) -> bool {
+        let name = format!(
+            "{}.{}",
+            self.source.full_name(),
+            self.source_name(&column.name)
+        );
+        // Generated values are compared without conversion, so a zero date would differ.
+        let is_converted: fn(&ColumnVerdict) -> bool = if column.canonical.is_dated() {
+            ColumnVerdict::is_converted
+        } else {
+            |verdict| !verdict.keeps_meaning()
+        };
+        accepts_generated_values(spec, &name)
+            || self.changes_generation_inputs(is_converted)
+            || (spec.has_recovery_target() && self.has_several_inputs(column))
+    }
+
+    /// If the change log omits one of several inputs, as with TOAST, a backup reads the generated
+    /// value from the source. That value is exact only at the end of the backup.
+    fn has_several_inputs(&self, column: &Column) -> bool {
+        column.generated.as_ref().is_some_and(|generated| {
+            let expression = generated.expression.to_lowercase();
+            let columns = self.source.copied_columns();
+            columns
+                .filter(|it| mentions(&expression, &it.name.to_lowercase()))
+                .count()
+                > 1
+        })
+    }
+
+    /// Returns a plan for reading only, whose rows end with the stored generated columns. Returns
+    /// `None` if there is none to compare.
+    pub fn with_generated_values(&self, spec: &JobSpec) -> Option<TablePlan> {
+        let mut plan = None;
+        for column in &self.rows().columns {
+            if !self.has_stored_result(column) || self.may_recompute(column, spec) {
+                continue;
+            }
+            let mut targets = self.target.columns.iter();
+            let target = self
+                .target
+                .column(&column.name)
+                .or_else(|| targets.find(|it| it.name.eq_ignore_ascii_case(&column.name)));
+            let Some(target) = target.filter(|it| it.generated.is_some()) else {
+                continue;
+            };
+            let plan = plan.get_or_insert_with(|| self.without_bounds());
+            if plan.columns.len() == plan.rows().copied_columns().count() {
+                plan.columns.push(ColumnVerdict::exact(&target.name));
+            }
+            read_last(&mut plan.source, self.source_name(&column.name));
+            read_last(&mut plan.target, &target.name);
+            if let Some(shaped) = &mut plan.shaped {
+                read_last(shaped, &column.name);
+            }
+        }
+        plan
+    }
+}
+
+/// Returns whether the job exempts a generated column, given as `table.column` of the source.
+pub(super) fn accepts_generated_values(spec: &JobSpec, name: &str) -> bool {
+    let mut accepted = spec.accept.iter().filter_map(|it| it.generated_columns());
+    accepted.any(|pattern| Pattern::stored(pattern).is_match(name))
+}
+
+fn mentions(expression: &str, name: &str) -> bool {
+    let is_word = |c: char| c.is_alphanumeric() || c == '_';
+    expression.match_indices(name).any(|(at, _)| {
+        !expression[..at].ends_with(is_word) && !expression[at + name.len()..].starts_with(is_word)
+    })
+}
+
+/// Turns a generated column into the last copied column.
+fn read_last(table: &mut TableSchema, name: &str) {
+    if let Some(at) = table.columns.iter().position(|it| it.name == name) {
+        let mut column = table.columns.remove(at);
+        column.generated = None;
+        table.columns.push(column);
+    }
+}
