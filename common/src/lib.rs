@@ -31,7 +31,6 @@ pub mod archive;
 pub mod assessment;
 pub mod base;
 pub mod cdc;
-pub mod compat;
 pub mod control;
 pub mod cutover;
 pub mod engine;
@@ -46,6 +45,3 @@ pub mod status;
 pub mod throttle;
 pub mod transform;
 pub mod verify;
-
-#[doc(hidden)]
-pub use self::compat::*;

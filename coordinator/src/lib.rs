@@ -4,7 +4,6 @@
 //! coordinator never connects to a source or target database and never receives a password.
 
 mod api;
-mod compat;
 mod dashboard;
 mod fault_injection;
 mod leader;

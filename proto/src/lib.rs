@@ -3,14 +3,11 @@
 //! Message types are generated from `sterna/v1/*.proto` and converted to and from the types of
 //! `common`. No other crate depends on prost.
 
-mod compat;
 mod convert;
 pub mod discovery;
 pub mod tls;
 pub mod transport;
 
-#[doc(hidden)]
-pub use self::compat::*;
 pub use self::convert::{ConvertError, from_json, to_json};
 
 /// Generated messages and services.

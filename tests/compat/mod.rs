@@ -1,7 +1,7 @@
 //! Checks that this version can use the data that earlier releases stored.
 //!
 //! Each tarball in `compat/` was written by the release in its name. Never regenerate one; add
-//! another for a later release. `rust_api/` is a separate package, which checks the Rust API.
+//! another for a later release.
 
 mod archives;
 mod clusters;

@@ -53,7 +53,7 @@ fn module_sources(root: &str) -> ModuleSources {
         let is_test = file.contains("tests") || file.ends_with("_test");
         let name = file.strip_suffix("/mod").unwrap_or(file);
         let name = format!("crate/{name}").replace("crate/lib", "crate");
-        (!is_test && file != "compat").then(|| name.replace('/', "::"))
+        (!is_test).then(|| name.replace('/', "::"))
     };
     let files = rust_sources().into_iter();
     let files = files.filter_map(|(path, text)| Some((module(&path)?, production_code(&text))));

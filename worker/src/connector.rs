@@ -15,8 +15,6 @@ use connector_base::shared::connection::secrets::Secrets;
 pub use connector_base::{Connector, Error, Result};
 
 use self::absent_database::AbsentDatabase;
-#[doc(hidden)]
-pub use crate::compat::connector::*;
 
 fn entry_points(engine: Engine) -> &'static ConnectorDescriptor {
     match engine {

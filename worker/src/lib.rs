@@ -4,7 +4,6 @@
 //! A worker runs in its own process (`sterna worker`) or inside `sterna clone`. The caller handles
 //! signals and installs the log subscriber.
 
-pub mod compat;
 pub mod connector;
 pub mod databases;
 mod http_client;
@@ -33,8 +32,6 @@ use proto::tls::ClusterTls;
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinHandle;
 
-#[doc(hidden)]
-pub use self::compat::*;
 use self::policy::{PolicyFile, WorkerPolicy};
 use self::runtime::connection_monitor::ConnectionMonitor;
 use self::runtime::job_cache::JobContextCache;
@@ -56,9 +53,6 @@ pub mod bench {
     pub use connector_postgres::connection::copy_format::text_copy::{
         CopyField, TextCopyEncoder, decode_row,
     };
-
-    #[doc(hidden)]
-    pub use crate::compat::bench::*;
 }
 
 /// The configuration of a worker.

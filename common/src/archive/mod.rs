@@ -24,8 +24,6 @@ pub use self::schema_changes::{
     COPIES_FOLDER, SchemaChange, SchemaChangeEffect, TableChanges, TableCopy,
 };
 pub use self::timestamp::ArchiveTimestamp;
-#[doc(hidden)]
-pub use crate::compat::archive::*;
 
 /// The largest manifest, schema or job record. A manifest of this size lists about 800,000 data files.
 pub const METADATA_BYTES_MAX: u64 = 256 << 20;

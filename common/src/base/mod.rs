@@ -11,8 +11,6 @@ pub mod id;
 pub(crate) mod legacy_messages;
 pub mod limits;
 pub mod log_position;
-#[doc(hidden)]
-pub mod object_note;
 pub mod remedy;
 pub mod retry;
 pub mod secret_ref;

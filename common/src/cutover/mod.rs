@@ -32,8 +32,6 @@ pub use self::downtime_estimate::estimate_downtime_ms;
 pub use self::lag_and_timeout_decisions::{check_lag, decide_cutovers, is_caught_up};
 use crate::base::id::{JobId, JobUid, TableNo};
 use crate::base::secret_ref::SecretRef;
-#[doc(hidden)]
-pub use crate::compat::cutover::*;
 use crate::plan::preflight_result::CheckScope;
 
 /// The source or target of the original job, regardless of the current replication direction.

@@ -261,17 +261,6 @@ pub trait Dialect: Sync {
         true
     }
 
-    /// Superseded by [`crate::sql::translate`], and kept for released callers.
-    #[doc(hidden)]
-    fn default_function(
-        &self,
-        name: &str,
-        canonical: &CanonicalType,
-        version: &str,
-    ) -> Option<&'static str> {
-        crate::compat::default_function(self.facts().title, name, canonical, version)
-    }
-
     /// Returns the (kind, name) of each index or constraint of the table whose name must be unique
     /// in the schema on this server `version`.
     fn shared_names(&self, table: &TableSchema, version: &str) -> Vec<(&'static str, String)>;

@@ -37,8 +37,6 @@ pub use self::dialect::{
 pub use self::sql_dialect::CaseRules;
 pub use self::sqlite::HIDDEN_ROWID;
 pub use self::table_definitions::top_level_words;
-#[doc(hidden)]
-pub use crate::compat::engine::*;
 use crate::schema::{EndpointFacts, Engine};
 use crate::sql::lexer::{CommentStyle, Syntax};
 

@@ -39,8 +39,6 @@ use self::table_reload_planning::{merge_tables, without_dropped_tables};
 use crate::base::error_code::{Code, Failure};
 use crate::base::id::{PartitionNo, TableNo};
 use crate::base::limits;
-#[doc(hidden)]
-pub use crate::compat::plan::*;
 use crate::row::batch::StoredAs;
 use crate::schema::inventory::{Inventory, Item, Notes};
 use crate::schema::ported_object::PortedObject;

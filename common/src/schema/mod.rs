@@ -27,8 +27,6 @@ pub use self::omission::Omission;
 pub use self::schema_object::{ObjectStage, SchemaObject};
 pub use self::stored_form::StoredForm;
 use crate::base::error_code::Failure;
-#[doc(hidden)]
-pub use crate::compat::schema::*;
 pub use crate::row::key_range::{KeyBound, KeyRange, KeySample};
 
 /// A supported database engine. `Dialect` describes the behavior of each.

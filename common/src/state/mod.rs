@@ -52,8 +52,6 @@ pub use self::worker_membership::Worker;
 use crate::access::{AuditRecord, Credentials, CredentialsExtension};
 use crate::base::id::{JobId, Millis, PartitionNo, TaskNo, WorkerId};
 use crate::base::limits::EVENTS_MAX;
-#[doc(hidden)]
-pub use crate::compat::state::*;
 
 /// Maximum total number of partitions, ranges, tables and workers at which the state can be cloned
 /// in well under a millisecond.

@@ -49,8 +49,6 @@ pub use self::verification_method_and_notes::VerificationBasis;
 pub use self::verify_results_and_exit_code::{DifferingRangeStatus, VerifyStatus, has_differences};
 use crate::base::error_code::Failure;
 use crate::base::id::{JobId, Millis, PartitionNo, TableNo, WorkerId};
-#[doc(hidden)]
-pub use crate::compat::status::*;
 use crate::control::cluster_observations::ClusterView;
 use crate::control::failure_detector::WorkerHealth;
 pub use crate::control::step_progress::{RunningStep, StepKind, StepProgress, step_progress};

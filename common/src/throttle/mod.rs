@@ -33,8 +33,6 @@ pub use self::worker_messages::{
     MonitorAssignment, PollResult, ThrottleCheck, ThrottleDirectives, ThrottleReport,
     WorkerAllowance,
 };
-#[doc(hidden)]
-pub use crate::compat::throttle::*;
 use crate::schema::Engine;
 use crate::spec::endpoint::Endpoint;
 

@@ -29,8 +29,6 @@ pub use self::value_errors::NotNullRemedy;
 use crate::base::error_code::{Code, Failure};
 use crate::base::limits;
 use crate::cdc::net_changes::OwnedRow;
-#[doc(hidden)]
-pub use crate::compat::transform::*;
 use crate::plan::TablePlan;
 
 use crate::row::batch::RowBatch;

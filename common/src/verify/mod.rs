@@ -22,8 +22,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::assessment::scan_result::ColumnProblems;
 use crate::base::id::{JobUid, TableNo};
-#[doc(hidden)]
-pub use crate::compat::verify::*;
 use crate::row::digest::Digest;
 use crate::schema::KeyRange;
 

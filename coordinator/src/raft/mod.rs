@@ -47,8 +47,6 @@ pub use self::types_and_encoding::Peer;
 pub(crate) use self::types_and_encoding::Proposal;
 use self::types_and_encoding::{Metrics, Raft};
 use self::vote_eligibility::VoteEligibility;
-#[doc(hidden)]
-pub use crate::compat::raft::*;
 
 /// Metadata key for the name of the coordinator that owns the state directory.
 const NAME_KEY: &str = "name";

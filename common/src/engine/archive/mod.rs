@@ -11,8 +11,6 @@ pub use self::recovery_target::{
 };
 use super::url_encoding::{decode_component, encode_component};
 use crate::archive::is_archive;
-#[doc(hidden)]
-pub use crate::compat::engine::archive::*;
 use crate::schema::{EndpointFacts, Engine};
 
 /// Pseudo key column for reading an archived table by ranges of its data files, numbered from 0.

@@ -7,10 +7,6 @@ pub use self::ddl_clause_extraction::{
     deferred_foreign_keys, extract_checks, extract_generated_expressions, has_check_keyword,
     index_keys, references_column, retarget_index, where_clause,
 };
-#[doc(hidden)]
-pub use crate::compat::condition::{
-    Between as TranslationContext, translate as translate_condition,
-};
 
 #[cfg(test)]
 mod tests {

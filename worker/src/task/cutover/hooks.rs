@@ -349,7 +349,10 @@ mod tests {
     use common::cutover::HookKind;
 
     use super::*;
-    use crate::compat::hook::run;
+
+    async fn run(hook: &Hook, call: &HookCall, may_exec: bool, lease: &LeaseCheck) -> Result<()> {
+        super::run(hook, call, &WorkerPolicy::new(None, may_exec), lease).await
+    }
 
     fn call() -> HookCall {
         HookCall {
