@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use common::base::id::JobId;
 use common::base::limits::MESSAGE_BYTES_MAX;
 use common::spec::job::{Endpoint, JobSpec};
-use common::status::JobStatus;
+use control::status::JobStatus;
 use proto::v1::admin_client::AdminClient;
 use proto::{from_json, to_json, v1};
 

@@ -9,17 +9,17 @@ use std::hint::black_box;
 
 use common::base::id::{JobId, Millis, PartitionNo, WorkerId};
 use common::base::limits::Limits;
-use common::control::scheduler::schedule;
-use common::control::two_phase_commit::commands_from_report;
 use common::plan::LoadSummary;
 use common::protocol::lease::{Epoch, Lease, WorkUnit};
-use common::protocol::messages::{
-    Ack, WorkUnitOutcome, WorkerReport, directive_summary, worker_directives,
-};
+use common::protocol::messages::{Ack, WorkUnitOutcome, WorkerReport};
 use common::row::batch::{DigestColumn, RowBatch};
 use common::row::digest::{Digest, RowHasher};
 use common::schema::{CanonicalType, CellForm};
-use common::state::{Command, Entry, State};
+use control::scheduling::directives::directive_summary;
+use control::scheduling::directives::worker_directives;
+use control::scheduling::scheduler::schedule;
+use control::scheduling::two_phase_commit::commands_from_report;
+use control::state::{Command, Entry, State};
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 
 const WORKERS: u32 = 1_000;
@@ -106,7 +106,7 @@ fn lifecycle_commands(first: u32, count: u32) -> Vec<Command> {
         });
         let (lease, loaded) = (first_lease(no), load_result(no));
         commands.push(Command::RecordPrepared { lease, loaded });
-        let decision = common::state::Decision::Commit;
+        let decision = common::protocol::lease::Decision::Commit;
         commands.push(Command::Decide {
             job,
             partition,

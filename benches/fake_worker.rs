@@ -7,13 +7,13 @@ use std::time::Duration;
 use common::base::id::PartitionNo;
 use common::base::limits::MESSAGE_BYTES_MAX;
 use common::plan::LoadSummary;
+use common::protocol::messages::WorkerHello;
 use common::protocol::messages::{
     Ack, Directive, Directives, WorkOrder, WorkUnitOutcome, WorkerReport,
 };
 use common::protocol::task::{TaskKind, TaskResult};
 use common::row::digest::Digest;
 use common::schema::Catalog;
-use common::state::WorkerHello;
 use proto::v1;
 use proto::v1::worker_client::WorkerClient;
 use tokio::sync::mpsc;

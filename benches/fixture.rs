@@ -2,23 +2,24 @@
 
 #![allow(dead_code)]
 
-#[path = "../common/tests/support/fixtures.rs"]
+#[path = "../control/tests/support/fixtures.rs"]
 pub mod shared;
 
 use common::base::id::{JobId, JobUid, Millis};
 use common::base::limits::Limits;
-use common::control::cluster_observations::{ClusterView, WorkerView};
-use common::control::failure_detector::WorkerHealth;
-use common::control::scheduler::schedule;
-use common::control::two_phase_commit::decide_commits_and_plans;
 use common::plan::thin_bounds;
+use common::protocol::messages::WorkerHello;
 use common::protocol::task::{TaskKind, TaskResult};
 use common::schema::{
     CanonicalType, Catalog, Column, EndpointFacts, Engine, InspectedTable, KeyBound, KeySample,
     TableSchema,
 };
 use common::spec::job::{Endpoint, JobSpec};
-use common::state::{Applied, Command, Entry, State, WorkerHello};
+use control::scheduling::cluster_observations::{ClusterView, WorkerView};
+use control::scheduling::failure_detector::WorkerHealth;
+use control::scheduling::scheduler::schedule;
+use control::scheduling::two_phase_commit::decide_commits_and_plans;
+use control::state::{Applied, Command, Entry, State};
 
 /// Returns true if the binary was started by `cargo bench` to measure. `cargo test` and `--list`
 /// also start benchmark binaries.

@@ -16,12 +16,12 @@ use std::collections::BTreeMap;
 
 use common::base::id::{JobId, PartitionNo, WorkerId};
 use common::base::limits::Limits;
-use common::control::scheduler::schedule;
-use common::control::two_phase_commit::decide_commits_and_plans;
 use common::plan::LoadSummary;
 use common::protocol::lease::{Lease, WorkUnit};
 use common::row::digest::Digest;
-use common::state::{Applied, Command, State};
+use control::scheduling::scheduler::schedule;
+use control::scheduling::two_phase_commit::decide_commits_and_plans;
+use control::state::{Applied, Command, State};
 
 const SLOTS: u32 = 4;
 /// Seconds from the last row of a partition, through its commit, to the first row of the next

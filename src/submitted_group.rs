@@ -8,8 +8,8 @@ use common::engine::server_url::ServerUrl;
 use common::spec::group::expansion::{GroupSpec, MemberJob};
 use common::spec::group::{GroupKind, GroupMember};
 use common::spec::job::JobSpec;
-use common::state::{Intent, Phase};
-use common::status::JobStatus;
+use control::state::{Intent, Phase};
+use control::status::JobStatus;
 
 use crate::cluster_client::{ClusterClient, new_uid};
 use crate::embedded::resume;

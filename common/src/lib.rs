@@ -1,9 +1,7 @@
-//! The core of Sterna: the data model, planning, the replicated state machine and all scheduling
-//! decisions.
+//! The data model of Sterna, and the planning that coordinators and workers share.
 //!
 //! This crate is pure and deterministic. It uses no async runtime, database driver, clock,
-//! randomness or unordered map; time, ids and seeds are arguments. The coordinator and workers
-//! observe, this crate decides, the Raft log records the decision, and the workers act on it.
+//! randomness or unordered map; time, ids and seeds are arguments.
 //!
 //! | Module | Contents |
 //! |---|---|
@@ -22,16 +20,12 @@
 //! | archive | backup format and retention |
 //! | access | roles, permissions, tokens, audit records |
 //! | protocol | leases, tasks, messages between leader and workers |
-//! | state | the replicated state and its commands |
-//! | control | the leader's scheduling and commit decisions |
-//! | status | status reports for users and scripts |
 
 pub mod access;
 pub mod archive;
 pub mod assessment;
 pub mod base;
 pub mod cdc;
-pub mod control;
 pub mod cutover;
 pub mod engine;
 pub mod plan;
@@ -40,8 +34,6 @@ pub mod row;
 pub mod schema;
 pub mod spec;
 pub mod sql;
-pub mod state;
-pub mod status;
 pub mod throttle;
 pub mod transform;
 pub mod verify;

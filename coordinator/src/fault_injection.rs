@@ -10,7 +10,7 @@ use std::time::Duration;
 use common::base::fault_injection::{
     Fault, FaultAction, FaultRegistry, HOLD_DIR_VARIABLE, step_point,
 };
-use common::state::{CutoverStep, State};
+use control::state::{CutoverStep, State};
 
 /// Interval between checks for removal of the file that blocks a fault point.
 const HOLD_POLL_INTERVAL: Duration = Duration::from_millis(10);

@@ -22,7 +22,7 @@ use common::base::error_code::{Code, Failure};
 use common::base::id::JobUid;
 use common::base::limits::{Limits, MESSAGE_BYTES_MAX, REPORT_INBOX_MAX};
 use common::plan::Plan;
-use common::state::State;
+use control::state::State;
 use proto::tls::ClusterTls;
 use proto::transport::{self, Listener};
 use proto::v1::admin_server::AdminServer;

@@ -10,12 +10,12 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
 use common::base::id::JobId;
-use common::control::cluster_observations::ClusterView;
-use common::control::failure_detector::WorkerHealth;
-use common::control::parallelism::workers_desired;
 use common::cutover::Side;
-use common::state::{Intent, Job, Phase, State};
-use common::status::{self, FollowStatus};
+use control::scheduling::cluster_observations::ClusterView;
+use control::scheduling::failure_detector::WorkerHealth;
+use control::scheduling::parallelism::workers_desired;
+use control::state::{Intent, Job, Phase, State};
+use control::status::{self, FollowStatus};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, text};
 use prometheus_client::metrics::MetricType;
@@ -556,7 +556,7 @@ fn newest_of_each_name(state: &State) -> Vec<(JobId, &Job)> {
 fn add_table_samples(
     job: &Job,
     samples: &mut Samples,
-    figure: impl Fn(&common::state::TableTotals) -> u64,
+    figure: impl Fn(&control::state::TableTotals) -> u64,
 ) {
     let Some(plan) = &job.plan else { return };
     // Summing by label avoids a duplicate series if a table is itself named `other`.

@@ -10,8 +10,8 @@ use common::access::AuditedCall;
 use common::base::error_code::{Code, Failure};
 use common::base::id::Millis;
 use common::base::limits::Limits;
-use common::control::cluster_observations::ClusterView;
-use common::state::{Applied, ExtendedCommand, Rejected, State};
+use control::scheduling::cluster_observations::ClusterView;
+use control::state::{Applied, Command, Rejected, State};
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use proto::tls::ClusterTls;
 use tokio_util::sync::CancellationToken;
@@ -80,8 +80,7 @@ impl CoordinatorContext {
     }
 
     /// Proposes one command for a client and waits until it is applied here.
-    pub async fn propose(&self, command: impl Into<ExtendedCommand>) -> Result<Applied, Status> {
-        let command = command.into();
+    pub async fn propose(&self, command: Command) -> Result<Applied, Status> {
         let draft = self.consensus.with_state(State::draft);
         if draft.is_some_and(|draft| !request_validation::applies_without_panic(draft, &command)) {
             return Err(internal_error(

@@ -3,7 +3,7 @@
 mod support;
 
 use common::base::error_code::Code;
-use common::state::Phase;
+use control::state::Phase;
 use proto::v1;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 

@@ -6,8 +6,8 @@ mod support;
 use std::time::{Duration, Instant};
 
 use common::base::limits::Limits;
-use common::state::Phase;
-use common::status::PeersStatus;
+use control::state::Phase;
+use control::status::PeersStatus;
 use coordinator::{Coordinator, CoordinatorConfig};
 use proto::v1;
 use test_support::network::ports;

@@ -6,13 +6,13 @@
 use common::base::id::{JobId, JobUid, PartitionNo, TableNo, TaskNo, WorkerId};
 use common::plan::{LoadSummary, PartitionSpec};
 use common::protocol::lease::{Epoch, Lease, TxnId, WorkUnit};
+use common::protocol::messages::WorkerHello;
 use common::protocol::messages::{
     Ack, Directive, Directives, UnitProgress, WaitTimes, WorkOrder, WorkUnitOutcome, WorkerReport,
 };
 use common::protocol::session_extension::{DirectivesExtension, ReportExtension};
 use common::row::digest::Digest;
 use common::schema::{KeyBound, KeyRange};
-use common::state::WorkerHello;
 use common::throttle::{ThrottleDirectives, ThrottleReport};
 use serde::Serialize;
 use serde::de::DeserializeOwned;

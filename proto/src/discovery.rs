@@ -158,10 +158,11 @@ mod tests {
             ("y", 9, "d:1", false, "b:1"),
             ("x", 6, "c:1", true, "c:1"),
         ] {
-            let mut members = ClusterMembers::default();
-            members.cluster = cluster.to_owned();
-            members.revision = revision;
-            members.addresses = addresses.split_whitespace().map(str::to_owned).collect();
+            let members = ClusterMembers {
+                cluster: cluster.to_owned(),
+                revision,
+                addresses: addresses.split_whitespace().map(str::to_owned).collect(),
+            };
             assert_eq!(known.learn(&members), is_own, "{members:?}");
             assert_eq!(known.learned().join(" "), learned, "{members:?}");
         }

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use clap::builder::BoolishValueParser;
 use clap::{ArgAction, Args, Parser, Subcommand, ValueEnum};
-use common::state::Phase;
+use control::state::Phase;
 
 pub use self::backup_and_restore_args::{
     ArchiveArgs, BackupCheckArgs, BackupCommand, BackupCreateArgs, BackupLogArgs, BackupShowArgs,

@@ -18,10 +18,10 @@ pub struct RewriteArgs {
 
 impl RewriteArgs {
     pub fn overrides(self, trust_source: bool) -> RewriteOverrides {
-        let mut overrides = RewriteOverrides::default();
-        overrides.allow_mass_delete = self.allow_mass_delete;
-        overrides.no_save_rows = self.no_save_rows;
-        overrides.trust_source = trust_source;
-        overrides
+        RewriteOverrides {
+            allow_mass_delete: self.allow_mass_delete,
+            no_save_rows: self.no_save_rows,
+            trust_source,
+        }
     }
 }

@@ -6,8 +6,8 @@ use common::base::error_code::{Code, Failure};
 use common::base::remedy::RunMode;
 use common::cdc::FollowMode;
 use common::spec::job::{JobSpec, VerifyMode};
-use common::status::{JobStatus, TableStatus};
 use connector_base::shared::connection::secrets::Secrets;
+use control::status::{JobStatus, TableStatus};
 
 use super::backup::find_job_backup;
 use super::backup::incremental::{self, IncrementalReport};

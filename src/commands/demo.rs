@@ -66,7 +66,7 @@ fn print_result(report: &ScenarioReport, global: &GlobalArgs) -> Result<u8> {
     let exit = if is_equal { 0 } else { EXIT_FAILED };
     let (worker, leader) = (report.job.faults.first(), report.job.faults.get(1));
     let json = json!({
-        "api_version": common::status::API_VERSION,
+        "api_version": common::base::failure_json::API_VERSION,
         "equal": is_equal,
         "rows": report.rows,
         "killed_worker": worker.map(|fault| &fault.process),

@@ -120,7 +120,7 @@ async fn run_operator_command(command: OperatorCommand, global: &GlobalArgs) -> 
 
 fn print_version(global: &GlobalArgs) -> Result<u8> {
     let version = env!("CARGO_PKG_VERSION");
-    let api = common::status::API_VERSION;
+    let api = common::base::failure_json::API_VERSION;
     match global.output {
         crate::cli::OutputFormat::Json => {
             output::print_json(&serde_json::json!({"api_version": api, "version": version}))?;

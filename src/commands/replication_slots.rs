@@ -4,8 +4,8 @@
 //! the slot of a resumable job found in this user's state directories or in the specified cluster.
 
 use common::base::error_code::{Code, Failure};
-use common::state::Phase;
-use common::status::API_VERSION;
+use common::base::failure_json::API_VERSION;
+use control::state::Phase;
 use worker::replication_slot_admin;
 
 use crate::cli::{GlobalArgs, OutputFormat, SlotCommand};

@@ -1,7 +1,7 @@
 //! `sterna operator unblock`: reopens the correct database after every Sterna process was lost during
 //! a cutover. It connects directly to both databases.
 
-use common::status::API_VERSION;
+use common::base::failure_json::API_VERSION;
 use worker::task::cutover::recovery::BlockedJobs;
 
 use crate::cli::{GlobalArgs, OutputFormat, UnblockArgs};

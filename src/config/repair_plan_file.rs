@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use common::base::error_code::{Code, Failure};
+use common::base::failure_json::API_VERSION;
 use common::spec::group::GroupMember;
 use common::spec::job::{JobSpec, JobSpecExtension};
-use common::status::{API_VERSION, VerifyStatus};
 use common::verify::{DifferenceKind, RowDifference, TableRange};
+use control::status::VerifyStatus;
 use serde::{Deserialize, Serialize};
 
 use crate::output::error::Result;
@@ -72,7 +73,7 @@ impl RepairPlan {
         verify: &VerifyStatus,
         cluster: Vec<String>,
     ) -> RepairPlan {
-        let range = |found: &common::status::DifferingRangeStatus| PlannedRange {
+        let range = |found: &control::status::DifferingRangeStatus| PlannedRange {
             range: found.range.clone(),
             counts: serde_json::json!(found.counts),
             listed: found.listed.clone(),

@@ -9,9 +9,9 @@ use common::plan::objects::omission_script::OmissionScript;
 use common::spec::group::GroupKind;
 use common::spec::group::expansion::{GroupSpec, MemberJob};
 use common::spec::job::{JobSpec, diff_specs};
-use common::state::{Intent, Phase};
-use common::status::{JobStatus, JobStatusExtension, StepProgress};
 use connector_base::shared::connection::secrets::Secrets;
+use control::state::{Intent, Phase};
+use control::status::{JobStatus, JobStatusExtension, StepProgress};
 use worker::preflight;
 
 use super::RunOptions;

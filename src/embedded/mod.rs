@@ -17,9 +17,9 @@ use common::base::error_code::{Code, Failure};
 use common::cdc::FollowMode;
 use common::spec::group::expansion::MemberJob;
 use common::spec::job::{JobSpec, JobSpecExtension, RewriteOverrides, RewritePreview};
-use common::state::Phase;
-use common::status::{JobStatus, JobStatusExtension, NO_WORKER, StepProgress};
 use connector_base::shared::connection::secrets::Secrets;
+use control::state::Phase;
+use control::status::{JobStatus, JobStatusExtension, NO_WORKER, StepProgress};
 use tokio::time::{Instant, sleep, timeout};
 
 use self::cluster::EmbeddedCluster;

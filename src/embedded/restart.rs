@@ -8,9 +8,9 @@ use std::collections::BTreeSet;
 use common::base::error_code::Code;
 use common::cdc::{DriftMode, FollowMode};
 use common::spec::job::{JobSpec, TargetMode};
-use common::state::Phase;
-use common::status::JobStatus;
 use connector_base::shared::connection::secrets::Secrets;
+use control::state::Phase;
+use control::status::JobStatus;
 use worker::preflight::find_overwritten_tables;
 
 /// The number of new jobs after which a run reports the failure.

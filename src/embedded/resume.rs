@@ -9,8 +9,8 @@ use common::base::remedy::Remedy;
 use common::spec::job::{
     JobPurpose, JobSpec, JobSpecExtension, RewritePreview, TargetMode, diff_specs,
 };
-use common::state::{Intent, Phase};
-use common::status::JobStatus;
+use control::state::{Intent, Phase};
+use control::status::JobStatus;
 use tokio::time::{Instant, sleep};
 
 use super::state_dir::{self, StateDir, SubmittedJob};
@@ -417,9 +417,9 @@ mod tests {
     use common::base::id::{JobId, Millis};
     use common::cdc::DriftMode;
     use common::spec::job::{Endpoint, JobPurpose};
-    use common::state::CopyConsistency;
-    use common::status::{PartitionCounts, TableStatus, TaskCounts};
     use common::verify::VerifyOptions;
+    use control::state::CopyConsistency;
+    use control::status::{PartitionCounts, TableStatus, TaskCounts};
 
     use super::*;
 
@@ -445,7 +445,7 @@ mod tests {
             indexed: false,
             verified: false,
             written_since: false,
-            proof: common::status::VerificationBasis::None,
+            proof: control::status::VerificationBasis::None,
             gone: false,
             goes: false,
             digest: String::new(),

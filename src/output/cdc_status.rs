@@ -4,11 +4,11 @@ use std::time::Duration;
 
 pub use common::base::count_formatting::format_seconds;
 use common::base::error_code::Code;
-use common::control::cluster_observations::ChangeRates;
 use common::schema::Engine;
 use common::spec::job::JobSpec;
-use common::state::{Intent, Phase, ResyncStep};
-use common::status::{FollowStage, FollowStatus, JobStatus};
+use control::scheduling::cluster_observations::ChangeRates;
+use control::state::{Intent, Phase, ResyncStep};
+use control::status::{FollowStage, FollowStatus, JobStatus};
 
 use crate::output;
 

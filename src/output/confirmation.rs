@@ -5,9 +5,9 @@ use std::io::{BufRead as _, IsTerminal as _};
 
 use common::base::error_code::{Code, Failure};
 use common::spec::job::{JobSpec, TargetMode};
-use common::status::JobStatus;
-use common::status::completion::describe_dropped_tables;
 use connector_base::shared::connection::secrets::Secrets;
+use control::status::JobStatus;
+use control::status::completion::describe_dropped_tables;
 use worker::preflight::{self, OverwrittenTable};
 
 use super::error::Result;

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use std::io::Write as _;
 
 use common::base::error_code::{Code, Failure};
-use common::status::failure_to_json;
+use common::base::failure_json::failure_to_json;
 
 use super::cluster_address_in_hints;
 use crate::cli::OutputFormat;

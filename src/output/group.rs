@@ -1,7 +1,7 @@
 //! Formats the members of a job group, one line each.
 
-use common::state::{Intent, Phase};
-use common::status::JobStatus;
+use control::state::{Intent, Phase};
+use control::status::JobStatus;
 
 use super::cdc_status::format_seconds;
 use crate::output;

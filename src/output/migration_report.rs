@@ -9,9 +9,9 @@ use common::cutover::Side;
 use common::plan::split_and_loss_summary::{AcceptedLoss, SplitSummary};
 use common::schema::ported_object::PortState;
 use common::spec::job::VerifyMode;
-use common::state::CopyConsistency;
-use common::status::completion::describe_retired;
-use common::status::{JobStatus, JobStatusExtension, TableStatus, VerificationBasis};
+use control::state::CopyConsistency;
+use control::status::completion::describe_retired;
+use control::status::{JobStatus, JobStatusExtension, TableStatus, VerificationBasis};
 use serde_json::json;
 
 use super::{cdc_status, note_merging};

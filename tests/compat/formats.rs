@@ -23,15 +23,13 @@ use common::row::digest::Digest;
 use common::schema::{CanonicalType, StoredForm, TableSchema};
 use common::spec::group::GroupMember;
 use common::spec::job::{DroppedTablePolicy, JobPurpose, JobSpec, SpecProblem};
-use common::state::{
-    Applied, CutoverStep, Entry, EventKind, ExtendedCommand, Phase, Rejected, State,
-};
-use common::status::{
+use common::throttle::{ThrottleDirectives, ThrottleReport};
+use common::verify::TableRange;
+use control::state::{Applied, CutoverStep, EventKind, Phase, Rejected, State};
+use control::status::{
     DifferingRangeStatus, JobStatus, JobsStatus, PeersStatus, SpecStatus, TransactionsStatus,
     WorkersStatus,
 };
-use common::throttle::{ThrottleDirectives, ThrottleReport};
-use common::verify::TableRange;
 use test_support::golden::GoldenFiles;
 
 #[test]
@@ -78,8 +76,6 @@ fn serialized_formats_match_golden_files() {
         .json::<DirectivesExtension>("protocol/directives_extension")
         .json::<ReportExtension>("protocol/report_extension")
         .json::<HookCall>("protocol/hook_call")
-        .message_pack::<Entry>("raft/commands")
-        .message_pack::<ExtendedCommand>("raft/extended_command")
         .message_pack::<State>("raft/state")
         .message_pack::<Applied>("raft/command_result")
         .message_pack::<Rejected>("raft/command_rejection")

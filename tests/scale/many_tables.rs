@@ -4,13 +4,14 @@ use std::sync::Arc;
 
 use common::base::id::{JobId, JobUid, Millis, TableNo, TaskNo, WorkerId};
 use common::base::limits::PAGE_BYTES;
-use common::control::planning::PlanningInput;
 use common::plan::pagination::{PlanPage, all_pages, table_pages};
 use common::plan::{Plan, build_plan};
 use common::protocol::lease::Lease;
+use common::protocol::messages::WorkerHello;
 use common::schema::{CanonicalType, Catalog, Column, InspectedTable, KeySample, TableSchema};
 use common::spec::job::{Endpoint, JobSpec};
-use common::state::{Applied, Command, Entry, Rejected, State, WorkerHello};
+use control::scheduling::planning::PlanningInput;
+use control::state::{Applied, Command, Entry, Rejected, State};
 use serde_json::json;
 use test_support::processes::cluster::Cluster;
 use test_support::processes::fault_hold::FaultHold;

@@ -10,7 +10,13 @@ const ENGINE_FOLDERS: [&str; 2] = ["common/src/engine/", "worker/connectors/"];
 fn engine_specific_code_stays_in_engine_folders() {
     let mut found = Vec::new();
     for (path, text) in rust_sources() {
-        let code_dirs = ["src/", "common/src/", "coordinator/src/", "worker/"];
+        let code_dirs = [
+            "src/",
+            "common/src/",
+            "control/src/",
+            "coordinator/src/",
+            "worker/",
+        ];
         let is_test = path.contains("/tests") || path.ends_with("tests.rs");
         if !code_dirs.iter().any(|prefix| path.starts_with(prefix))
             || is_test

@@ -20,7 +20,12 @@ fn modules_have_no_import_cycles() {
     let mut found = Vec::new();
     let connectors = ["base", "mysql", "postgres", "sqlite", "archive"];
     let connectors = connectors.map(|name| format!("worker/connectors/{name}/src/"));
-    for root in connectors.iter().map(String::as_str).chain(["common/src/"]) {
+    for root in
+        connectors
+            .iter()
+            .map(String::as_str)
+            .chain(["common/src/", "control/src/", "store/src/"])
+    {
         let cycles = find_cycles(&import_graph(&module_sources(root)));
         found.extend(cycles.iter().map(|cycle| format!("{root}: {cycle}")));
     }

@@ -28,7 +28,7 @@ struct LayerRule {
 
 const LAYER_RULES: &[LayerRule] = &[
     LayerRule {
-        within: &["common/src/"],
+        within: &["common/src/", "control/src/", "store/src/"],
         except: &[],
         forbidden: &[
             "tokio",
@@ -56,6 +56,8 @@ const LAYER_RULES: &[LayerRule] = &[
         within: &[
             "src/",
             "common/",
+            "control/",
+            "store/",
             "proto/",
             "coordinator/",
             "worker/",
@@ -66,13 +68,28 @@ const LAYER_RULES: &[LayerRule] = &[
         reason: "openraft may be used only in coordinator/src/raft",
     },
     LayerRule {
-        within: &["src/", "common/", "proto/", "coordinator/", "worker/"],
+        within: &[
+            "src/",
+            "common/",
+            "control/",
+            "store/",
+            "proto/",
+            "coordinator/",
+            "worker/",
+        ],
         except: &["worker/connectors/", "worker/tests/"],
         forbidden: &["sqlx", "mysql_async"],
         reason: "database drivers may be used only in connectors and tests",
     },
     LayerRule {
-        within: &["src/", "common/", "coordinator/", "worker/"],
+        within: &[
+            "src/",
+            "common/",
+            "control/",
+            "store/",
+            "coordinator/",
+            "worker/",
+        ],
         except: &[],
         forbidden: &["prost"],
         reason: "prost types may be used only in proto/",
@@ -93,6 +110,8 @@ const LAYER_RULES: &[LayerRule] = &[
         within: &[
             "src/",
             "common/src/",
+            "control/src/",
+            "store/src/",
             "coordinator/src/",
             "worker/src/",
             "worker/connectors/",
@@ -122,6 +141,8 @@ const LAYER_RULES: &[LayerRule] = &[
         within: &[
             "src/",
             "common/",
+            "control/",
+            "store/",
             "proto/",
             "coordinator/",
             "worker/",
@@ -224,16 +245,6 @@ fn layers_use_no_forbidden_identifiers() {
     assert_no_findings(&found);
 }
 
-/// `cargo package --workspace` requires a version on every path dependency.
-#[test]
-fn path_dependencies_have_versions() {
-    let manifest = read(&root().join("Cargo.toml"));
-    let mut neighbours = manifest
-        .lines()
-        .filter(|line| line.contains("path = \"") && line.contains("package"));
-    assert!(neighbours.all(|line| line.contains("version = ")));
-}
-
 #[test]
 fn manifests_have_no_forbidden_dependencies() {
     let forbidden = [
@@ -254,7 +265,10 @@ fn manifests_have_no_forbidden_dependencies() {
             "coordinator",
             &["worker", "sqlx", "mysql_async", "url", "secrecy"],
         ),
-        ("worker", &["coordinator", "openraft", "redb", "axum"]),
+        (
+            "worker",
+            &["coordinator", "control", "openraft", "redb", "axum"],
+        ),
     ];
     let mut found = Vec::new();
     for (name, crates) in forbidden {

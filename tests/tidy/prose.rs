@@ -30,7 +30,7 @@ const NONSTANDARD_TERMS: &[(&str, &str)] = &[
 /// Files that quote text stored by released versions.
 const LEGACY_TEXT: [&str; 3] = [
     "common/src/base/legacy_messages.rs",
-    "common/tests/logic/remedies.rs",
+    "common/tests/model/remedies.rs",
     "tests/compat/golden/",
 ];
 

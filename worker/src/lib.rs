@@ -23,7 +23,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use common::base::id::{JobUid, WorkerId};
 use common::base::limits;
 use common::plan::Plan;
-use common::state::WorkerHello;
+use common::protocol::messages::WorkerHello;
 use connector_base::shared::connection::secrets::Secrets;
 use connector_base::shared::fault_injection;
 use connector_base::shared::lease_validity::LeaseValidity;

@@ -159,7 +159,6 @@ impl Credentials {
 /// Additions to [`Credentials`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct CredentialsExtension {
     /// The names whose certificates are rejected, whenever they were issued.
     pub revoked_users: BTreeSet<String>,

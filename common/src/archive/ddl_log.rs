@@ -13,7 +13,6 @@ pub const COMMENT_KIND: &str = "comment";
 /// The committed DDL in a range of the change log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct DdlLog {
     /// In log order.
     pub commits: Vec<DdlCommit>,
@@ -24,7 +23,6 @@ pub struct DdlLog {
 
 /// What one transaction changed in one definition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct DdlCommit {
     /// The position after the transaction.
     pub position: Position,
@@ -51,7 +49,6 @@ impl DdlCommit {
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum DdlSubject {
     /// A table, by its full name at the time. A rename drops one name and creates another.
     Table(String),
@@ -70,7 +67,6 @@ impl DdlSubject {
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum DefinitionPart {
     /// The name exists after the transaction. With `Dropped`, the subject was replaced.
     Created,

@@ -11,7 +11,6 @@ use crate::spec::job::JobSpec;
 const PREFIX: char = '\0';
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ConstraintKind {
     Unique,
     Check,
@@ -23,7 +22,6 @@ pub enum ConstraintKind {
 /// The way in which rows conflict with a constraint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum Violation {
     Duplicate,
     /// A duplicate that arises only through a loss that the job has not accepted.

@@ -24,7 +24,6 @@ use crate::spec::job::JobSpec;
 
 /// A constraint of the target.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Constraint {
     /// The table of the job under which violations are reported.
     pub table: TableNo,
@@ -41,7 +40,6 @@ pub struct Constraint {
 
 /// The evaluation of one constraint on the rows of one table.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Probe {
     pub constraint: usize,
     /// Whether the rows only provide keys: parents, or rows that the target keeps.
@@ -55,7 +53,6 @@ pub struct Probe {
 
 /// The constraints to evaluate, and the tables to read for them.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct ConstraintPlan {
     pub constraints: Vec<Constraint>,
     pub copied: BTreeMap<TableNo, Vec<Probe>>,

@@ -12,7 +12,6 @@ use crate::transform::value_errors::quote_truncated;
 
 /// Whether the job as given writes a value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum Fit {
     #[default]
     Written,

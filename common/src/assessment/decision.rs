@@ -15,7 +15,6 @@ const NAMES_MAX: usize = 8;
 /// A setting of a job file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum JobSetting {
     /// A resolution for a source table and column, which are empty if it needs none.
     Resolution {
@@ -66,7 +65,6 @@ impl JobSetting {
 
 /// What the application or the job would notice, with the settings that change it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
 pub struct Decision {
     /// A stable, hyphenated name.
     pub code: &'static str,

@@ -8,7 +8,6 @@ use crate::sql::lexer::{Token, TokenKind};
 
 /// Selects keys from those of the given rows that satisfy a condition.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct RowQuery {
     pub table: String,
     /// False if the job creates the table, whose types the target may still lack.

@@ -116,7 +116,7 @@ impl<'a> PatternSet<'a> {
 }
 
 /// Returns the stored patterns that match none of `names`.
-pub(crate) fn unmatched_patterns(texts: &[String], names: &[&str]) -> Vec<String> {
+pub fn unmatched_patterns(texts: &[String], names: &[&str]) -> Vec<String> {
     let known: BTreeSet<&str> = names.iter().copied().collect();
     let is_unmatched = |text: &&String| {
         if is_literal(text) {

@@ -8,7 +8,7 @@ use std::str::FromStr;
 use super::remedy::{Action, Remedy, StepKind};
 
 /// Classifies a fix that was stored without its [`Remedy`].
-pub(crate) fn remedy(fix: &str) -> Remedy {
+pub fn remedy(fix: &str) -> Remedy {
     let reload = fix.strip_prefix("sterna reload -j ");
     if let Some((job, rest)) = reload.and_then(|rest| rest.split_once(" -t ")) {
         // A quoted name may contain the separator, so the effect stays attached to the tables.
@@ -49,18 +49,13 @@ fn split_at_resume(fix: &str) -> Option<(&str, &str)> {
     Some((step.trim_end_matches([',', ';', ' ']), effect))
 }
 
-/// The object that a note reports as not migrated, if the note has the earlier wording.
-pub(crate) fn unmigrated_object(note: &str) -> Option<&str> {
-    note.strip_suffix(" is not carried to another engine")
-}
-
 /// Whether a throttle reason names the setting `key`.
-pub(crate) fn throttle_names(reason: &str, key: &str) -> bool {
+pub fn throttle_names(reason: &str, key: &str) -> bool {
     reason.contains(&format!(" in {key} says no"))
 }
 
 /// The first number after `subject` in a throttle reason.
-pub(crate) fn throttle_level<T: FromStr>(reason: &str, subject: &str) -> Option<T> {
+pub fn throttle_level<T: FromStr>(reason: &str, subject: &str) -> Option<T> {
     let (_, rest) = reason.split_once(&format!("{subject} "))?;
     rest.split([' ', ',']).find_map(|word| word.parse().ok())
 }

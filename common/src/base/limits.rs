@@ -197,7 +197,7 @@ pub const CUTOVER_CATCH_UP_MS: u64 = 600_000;
 /// delayed, for example by a leader change.
 pub const LATE_WRITE_CHECK_VALID_MS: u64 = 1_000;
 /// Number of a group's members that may work during its write stop, however few connections are free.
-pub(crate) const SWITCHING_MEMBERS_MIN: usize = 2;
+pub const SWITCHING_MEMBERS_MIN: usize = 2;
 /// Timeout for each preparatory cutover step, allowing for triggers on ten thousand tables of a
 /// busy server.
 pub const CUTOVER_PREPARE_MS: u64 = 7_200_000;

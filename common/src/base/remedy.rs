@@ -23,16 +23,16 @@ pub(crate) use action_text;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Remedy {
-    pub(crate) kind: StepKind,
-    pub(crate) step: String,
-    pub(crate) action: Option<Action>,
-    pub(crate) effect: String,
+    pub kind: StepKind,
+    pub step: String,
+    pub action: Option<Action>,
+    pub effect: String,
     /// The job that [`Action::Resync`] names. Empty until the remedy is adapted to a job.
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) job: String,
+    pub job: String,
     /// The names of the failed tables that [`Action::Reload`] copies again, separated by commas.
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) tables: String,
+    pub tables: String,
 }
 
 /// The kind of change that the manual step of a [`Remedy`] makes.
@@ -80,7 +80,7 @@ pub enum RunMode {
 }
 
 impl Action {
-    pub(crate) fn render(&self, mode: RunMode) -> String {
+    pub fn render(&self, mode: RunMode) -> String {
         match (self, mode) {
             (Action::Resume, RunMode::Cluster) => action_text!(Resume).to_owned(),
             (Action::Resume, RunMode::Embedded) => "run the same command again".to_owned(),
@@ -158,13 +158,13 @@ impl Remedy {
     }
 
     /// Records the failed `tables`, a comma-separated list of names.
-    pub(crate) fn for_tables(mut self, tables: &str) -> Remedy {
+    pub fn for_tables(mut self, tables: &str) -> Remedy {
         tables.clone_into(&mut self.tables);
         self
     }
 
     /// Returns whether the remedy is for the table `name`, which may itself contain a comma.
-    pub(crate) fn is_for_table(&self, name: &str) -> bool {
+    pub fn is_for_table(&self, name: &str) -> bool {
         format!(",{},", self.tables).contains(&format!(",{name},"))
     }
 
@@ -172,7 +172,7 @@ impl Remedy {
         matches!(self.action, Some(Action::Reload { .. }))
     }
 
-    pub(crate) fn resyncs(&self) -> bool {
+    pub fn resyncs(&self) -> bool {
         self.action == Some(Action::Resync)
     }
 

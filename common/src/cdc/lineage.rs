@@ -7,7 +7,6 @@ use crate::schema::server_identity::ServerInstance;
 
 /// The source that a job replicated before a resync.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct SourceOrigin {
     pub start: StartPosition,
     pub server: Option<ServerInstance>,
@@ -19,7 +18,6 @@ pub struct SourceOrigin {
 
 /// How a server relates to a [`SourceOrigin`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Lineage {
     /// The same server, or a replica or restored copy that has reached the start position.
     Descendant,

@@ -1,6 +1,7 @@
 //! Engine-independent types for change data capture (CDC): change log positions, row changes,
 //! checkpoints and replication progress.
 
+pub mod awaited_ddl;
 pub mod detach_dropped_partitions;
 pub mod foreign_key_cascade;
 pub mod lineage;

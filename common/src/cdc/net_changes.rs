@@ -61,7 +61,6 @@ impl NetChanges {
 /// The updates take effect together, so rows may exchange keys and unique values. In non-strict
 /// mode, an update of a missing row inserts it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct TableChanges {
     pub net: NetChanges,
     /// The target row of each update, in the form of [`NetChanges::deletes`].

@@ -6,7 +6,6 @@ use crate::schema::{Column, Engine, TableSchema};
 
 /// Where one cell of a projected row comes from.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum CellSource {
     /// The cell of the input row with this index.
     Input(usize),

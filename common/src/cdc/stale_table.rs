@@ -10,7 +10,6 @@ use super::TableSuspension;
 /// The reason why a table's rows must be compared with the source and rewritten.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum StaleCause {
     /// The user asked for a repair.
     Requested,
@@ -63,7 +62,7 @@ impl StaleCause {
 
     /// Returns the cause of a stale table that may already need a sync for the reason `earlier`. The
     /// sync then covers the whole table, and keeps its safeguards.
-    pub(crate) fn added_to(self, earlier: Option<StaleCause>) -> StaleCause {
+    pub fn added_to(self, earlier: Option<StaleCause>) -> StaleCause {
         if self == Self::Requested || earlier.is_some_and(Self::needs_safeguards) {
             Self::Mismatch
         } else {

@@ -13,7 +13,6 @@ pub type CountsByTable = BTreeMap<TableNo, [u64; 3]>;
 /// The counts of some or all changed tables of one job.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct TableCounts {
     pub tables: CountsByTable,
     /// The number of changed tables, including those that `tables` omits.
@@ -46,7 +45,7 @@ impl TableCounts {
     }
 
     /// Returns the number of all row changes, or `None` while a page is missing.
-    pub(crate) fn total(&self) -> Option<u64> {
+    pub fn total(&self) -> Option<u64> {
         let attributed: u64 = self.tables.values().flatten().sum();
         (self.tables.len() >= self.changed_tables).then_some(attributed + self.unattributed)
     }

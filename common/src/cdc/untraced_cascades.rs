@@ -25,7 +25,7 @@ impl Plan {
 
     /// Defers the children of the keys that cannot be reproduced, the `conflicting` tables, and the
     /// descendants of both.
-    pub(crate) fn defer_cascades(&mut self, spec: &JobSpec, conflicting: &BTreeSet<TableNo>) {
+    pub fn defer_cascades(&mut self, spec: &JobSpec, conflicting: &BTreeSet<TableNo>) {
         if self.strategy.untraced_children.is_none() || self.follow == FollowMode::Off {
             return;
         }
@@ -75,7 +75,7 @@ impl Plan {
     }
 
     /// Returns whether `spec` excludes such a parent but not its child, which the merge cannot sync.
-    pub(crate) fn loses_merged_cascades(&self, spec: &JobSpec) -> bool {
+    pub fn loses_merged_cascades(&self, spec: &JobSpec) -> bool {
         let is_excluded = |no: &TableNo| spec.excludes(&self.table(*no).source.full_name());
         let mut children = self.strategy.copied_after.iter();
         children.any(|(child, parents)| !is_excluded(child) && parents.iter().any(is_excluded))

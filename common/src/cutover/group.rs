@@ -74,7 +74,6 @@ impl Plan {
 
 /// One shard's part of each sequence: the value number `offset` of every `shards` values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct KeySeries {
     /// Starts at 1.
     pub offset: u64,

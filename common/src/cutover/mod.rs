@@ -5,15 +5,14 @@
 //! the *old side* to the *new side*.
 
 pub mod block_scope;
-mod downtime_estimate;
 pub mod downtime_measurement;
 pub mod group;
 pub mod key_generators;
-mod lag_and_timeout_decisions;
 #[doc(hidden)]
 pub mod merged_sequences;
 pub mod mirrored_objects;
 pub mod named_sequences;
+pub mod refusal;
 #[doc(hidden)]
 pub mod retained_tables;
 pub mod reverse_replication_plan;
@@ -28,8 +27,6 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::downtime_estimate::estimate_downtime_ms;
-pub use self::lag_and_timeout_decisions::{check_lag, decide_cutovers, is_caught_up};
 use crate::base::id::{JobId, JobUid, TableNo};
 use crate::base::secret_ref::SecretRef;
 use crate::plan::preflight_result::CheckScope;

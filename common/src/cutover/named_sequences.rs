@@ -14,7 +14,6 @@ use crate::spec::sequence_tie::SequenceTie;
 
 /// A sequence of a database.
 #[derive(Clone, Debug, Deserialize)]
-#[non_exhaustive]
 pub struct Sequence {
     pub name: TableRef,
     /// Whether loading a table advances the sequence, because the catalog links it to a column.
@@ -25,7 +24,6 @@ pub struct Sequence {
 
 /// The next value and the direction of a sequence.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct SequenceState {
     pub next: i128,
     pub ascends: bool,
@@ -33,7 +31,6 @@ pub struct SequenceState {
 
 /// A column whose values a sequence must pass, with the names on the sequence's side.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct TiedColumn {
     pub table: TableRef,
     pub name: String,
@@ -43,7 +40,6 @@ pub struct TiedColumn {
 
 /// The values to which one sequence is advanced, by whole increments and never backwards.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct SequenceAdvance {
     pub name: TableRef,
     pub columns: Vec<TiedColumn>,

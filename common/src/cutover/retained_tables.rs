@@ -16,7 +16,6 @@ const ENTRY_PREFIX: &str = "\u{1}retained ";
 
 /// The state of a retained table before its side became active.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct RetainedTable {
     /// The full name on that side.
     pub name: String,
@@ -40,7 +39,7 @@ impl RetainedTable {
 }
 
 /// Removes the results of [`RetainedTable::to_entry`] from a list of tables, and returns them.
-pub(crate) fn take_entries(unrelated: &mut Vec<String>) -> Vec<RetainedTable> {
+pub fn take_entries(unrelated: &mut Vec<String>) -> Vec<RetainedTable> {
     let parse = |entry: &String| serde_json::from_str(entry.strip_prefix(ENTRY_PREFIX)?).ok();
     let tables = Vec::from_iter(unrelated.iter().filter_map(parse));
     unrelated.retain(|entry| !entry.starts_with(ENTRY_PREFIX));

@@ -15,7 +15,6 @@ use crate::spec::job::JobSpec;
 
 /// The definition and position of a sequence.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ShardSequence {
     pub name: TableRef,
     /// The quoted, qualified name.
@@ -36,7 +35,6 @@ pub struct ShardSequence {
 
 /// The settings that confine a sequence to a shard's series.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct SeriesChange {
     pub sequence: ShardSequence,
     pub next: i128,

@@ -12,7 +12,6 @@ const SEPARATOR: char = '\0';
 
 /// A column of a target table that its source table lacks.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct TargetOnlyColumn {
     /// The full name of the table on the target.
     pub table: String,
@@ -33,7 +32,7 @@ impl TargetOnlyColumn {
 }
 
 /// Removes the results of [`TargetOnlyColumn::to_entry`] from a list of tables, and returns them.
-pub(crate) fn take_entries(unrelated: &mut Vec<String>) -> Vec<TargetOnlyColumn> {
+pub fn take_entries(unrelated: &mut Vec<String>) -> Vec<TargetOnlyColumn> {
     let pairs = unrelated
         .iter()
         .filter_map(|entry| entry.split_once(SEPARATOR));

@@ -32,11 +32,7 @@ pub fn can_translate_schema(spec: &JobSpec, plan: &Plan) -> bool {
 
 /// Returns the original job's plan for a table that is replicated from `active`, and was `known`
 /// to that job. It serves write blocks, sequences and the next reverse plan, but converts no rows.
-pub(crate) fn as_planned_forward(
-    table: &TablePlan,
-    active: Side,
-    known: Option<&TablePlan>,
-) -> TablePlan {
+pub fn as_planned_forward(table: &TablePlan, active: Side, known: Option<&TablePlan>) -> TablePlan {
     let mut forward = match active {
         Side::Source => table.clone(),
         Side::Target => invert(table, known),

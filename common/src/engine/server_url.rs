@@ -138,6 +138,15 @@ fn addresses(url: &str) -> Vec<(&str, [Option<String>; 3])> {
     hosts.map(|host| (host, parts.address_options())).collect()
 }
 
+/// Returns the parts of a URL that select the server: all but the account and the database.
+pub fn server_address(url: &str) -> String {
+    let (base, options) = url.split_once('?').unwrap_or((url, ""));
+    let (scheme, rest) = base.split_once("://").unwrap_or(("", base));
+    let authority = rest.split_once('/').map_or(rest, |(first, _)| first);
+    let hosts = authority.rsplit_once('@').map_or(authority, |(_, it)| it);
+    format!("{scheme}://{hosts}?{options}")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -140,7 +140,6 @@ impl Collation {
 
 /// Which strings a case-insensitive column treats as equal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum CaseRules {
     /// Those that differ in the case of ASCII letters.
     Ascii,

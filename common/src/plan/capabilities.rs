@@ -21,7 +21,6 @@ use crate::spec::transform_rules::ColumnRule;
 
 /// What a CDC job can do with one table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
 pub struct TableCapabilities {
     /// Whether CDC replicates all changes. Otherwise the table is synced when writes stop.
     pub stream: bool,
@@ -172,7 +171,7 @@ impl Plan {
     }
 
     /// Returns whether the job can sync the table in place and then continue to replicate it.
-    pub(crate) fn can_sync(&self, spec: &JobSpec, table: &TablePlan) -> bool {
+    pub fn can_sync(&self, spec: &JobSpec, table: &TablePlan) -> bool {
         // An older worker would overwrite all original values of a column that it cannot compare.
         (spec.reverse.is_none() || self.strategy.syncs_tables || !table.has_incomparable_column())
             && self.follow != FollowMode::Off

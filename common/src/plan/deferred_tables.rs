@@ -66,7 +66,7 @@ impl Plan {
 
     /// Returns the tables whose foreign keys wait for the final sync, because the target would
     /// validate them against outdated rows.
-    pub(crate) fn tables_with_keys_after_sync(&self) -> BTreeSet<TableNo> {
+    pub fn tables_with_keys_after_sync(&self) -> BTreeSet<TableNo> {
         let synced = self.final_sync_tables();
         if synced.is_empty()
             || self.target.archive.is_some()
@@ -88,7 +88,7 @@ impl Plan {
     /// Returns whether a materialized view may read a deferred table, directly or through other
     /// objects, so that its refresh must follow the final sync. So must a publication, which forbids
     /// deletes from a table without a replica identity.
-    pub(crate) fn materializes_deferred_rows(&self) -> bool {
+    pub fn materializes_deferred_rows(&self) -> bool {
         let is_keyless = |no| self.table(no).target.primary_key.is_empty();
         if self.objects.iter().any(|it| it.kind == "publication")
             && self.deferred_tables().any(is_keyless)
@@ -123,7 +123,7 @@ impl Plan {
 
     /// Estimates how much the final sync of `tables` adds to the write downtime. Nothing shows how
     /// many rows of a deferred table have changed, so all of them count.
-    pub(crate) fn final_sync_ms(&self, tables: &BTreeSet<TableNo>) -> u64 {
+    pub fn final_sync_ms(&self, tables: &BTreeSet<TableNo>) -> u64 {
         let deferred = tables.iter().filter(|no| self.is_deferred(**no));
         let rows: u64 = deferred
             .map(|no| self.table(*no).source.rows_estimate)
@@ -132,7 +132,7 @@ impl Plan {
     }
 
     /// Estimates the duration of a final sync of `tables` that finds no differences.
-    pub(crate) fn final_comparison_ms(&self, tables: &BTreeSet<TableNo>) -> u64 {
+    pub fn final_comparison_ms(&self, tables: &BTreeSet<TableNo>) -> u64 {
         let cost_ms = |no: &TableNo| {
             SYNC_PER_TABLE_MS + self.table(*no).source.bytes_estimate / SYNCED_BYTES_PER_MS
         };
@@ -276,7 +276,7 @@ impl Plan {
 
     /// Removes from this verification plan what the running CDC job with plan `followed` leaves to
     /// its final sync.
-    pub(crate) fn skip_deferred_tables(&mut self, followed: &Plan) {
+    pub fn skip_deferred_tables(&mut self, followed: &Plan) {
         let postponed = followed.source_names(followed.tables_with_postponed_keys());
         self.schema_differences.retain(|it| {
             it.kind != "foreign_key" || it.found.is_some() || !postponed.contains(&it.object)

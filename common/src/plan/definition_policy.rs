@@ -12,7 +12,6 @@ use crate::spec::job::{FollowMode, JobSpec};
 
 /// How a target table may follow a schema change of its source table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum DefinitionPolicy {
     /// The job created the table, or mirrors its native definition. It alters the table, and reloads
     /// it if that is impossible.
@@ -97,7 +96,7 @@ impl Plan {
         }
     }
 
-    pub(crate) fn record_creation(&mut self, spec: &JobSpec, no: TableNo, is_created: bool) {
+    pub fn record_creation(&mut self, spec: &JobSpec, no: TableNo, is_created: bool) {
         if is_created == spec.makes_tables() {
             self.strategy.created_tables.remove(&no);
         } else {

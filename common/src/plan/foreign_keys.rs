@@ -55,7 +55,6 @@ impl ForeignKey {
 /// The tables whose foreign keys a CDC job creates only at cutover or completion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum CutoverKeys {
     /// The tables with a parent outside the job, whose writers a lagging copy must not constrain.
     External,

@@ -2,6 +2,7 @@
 //! their partitions. Planning is deterministic for a given seed.
 
 pub mod capabilities;
+pub mod child_job_names;
 mod converted_columns;
 pub mod data_loss;
 mod deferred_tables;

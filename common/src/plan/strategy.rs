@@ -19,7 +19,6 @@ use crate::spec::job::JobSpec;
 /// replaying them must create the same units.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct PlanStrategy {
     /// The group of the job, for code that has only the plan.
     #[serde(skip_serializing_if = "Option::is_none")]

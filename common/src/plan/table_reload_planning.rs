@@ -14,7 +14,7 @@ use crate::spec::transform_rules::{ColumnRule, index_rules};
 
 impl Plan {
     /// Records what the target of table `no` loses with the definition `new`.
-    pub(crate) fn record_retired_items(&mut self, no: TableNo, new: &TableSchema) {
+    pub fn record_retired_items(&mut self, no: TableNo, new: &TableSchema) {
         let Some(old) = self
             .tables
             .get(no.0 as usize)
@@ -90,7 +90,7 @@ impl Plan {
     }
 
     /// Keeps the columns that are known to differ, under their current names, out of a verification.
-    pub(crate) fn omit_unlike_columns(&self, spec: &mut JobSpec) {
+    pub fn omit_unlike_columns(&self, spec: &mut JobSpec) {
         for table in &self.tables {
             let columns = table.rows().copied_columns().zip(&table.columns);
             for (row, _) in columns.filter(|(_, verdict)| verdict.unlike) {
@@ -106,7 +106,7 @@ impl Plan {
 
     /// Gives the columns of a dynamically typed source the types with which this plan reads them. A
     /// verification would infer others from the values that have arrived since.
-    pub(crate) fn restore_inferred_types(&self, catalog: &mut Catalog) {
+    pub fn restore_inferred_types(&self, catalog: &mut Catalog) {
         let engine = catalog.source.engine;
         if engine != self.source.engine || !engine.facts().takes_any_value {
             return;
@@ -130,7 +130,7 @@ impl Plan {
     }
 
     /// Returns `spec` with its rules under the names that their tables and columns have in this plan.
-    pub(crate) fn with_current_names(&self, spec: &JobSpec) -> JobSpec {
+    pub fn with_current_names(&self, spec: &JobSpec) -> JobSpec {
         let mut spec = spec.clone();
         if spec.rules.is_empty() || !self.strategy.syncs_tables {
             return spec;

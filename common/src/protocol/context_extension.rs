@@ -17,7 +17,6 @@ use crate::spec::job::{Endpoint, JobSpecExtension};
 /// Further job data. An older coordinator sends none, which yields the default.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct JobContextExtension {
     pub options: JobSpecExtension,
     /// The partitions that a new snapshot reads first. They change without a new revision.
@@ -78,7 +77,6 @@ pub struct JobContextExtension {
 /// What the task for one part of a resync or repair does.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum RewriteStage {
     /// Write, and return only the result, because a coordinator may be of an older version.
     #[default]

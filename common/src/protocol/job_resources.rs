@@ -9,7 +9,6 @@ use crate::throttle::Replica;
 
 /// The databases, secrets, programs and HTTP addresses that a job uses.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct JobResources {
     pub source: Endpoint,
     pub target: Endpoint,
@@ -83,7 +82,6 @@ pub fn shell_command(command: &str) -> Vec<String> {
 /// What keeps a worker from running a job, least severe first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum Obstacle {
     /// The worker cannot start the program of a hook or throttle check.
     MissingProgram,
@@ -100,7 +98,6 @@ pub enum Obstacle {
 
 /// A worker's most severe obstacle to a job.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Refusal {
     pub obstacle: Obstacle,
     pub reason: String,

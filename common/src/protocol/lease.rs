@@ -109,6 +109,14 @@ impl TxnId {
     }
 }
 
+/// The two-phase commit decision for a transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Decision {
+    Commit,
+    Abort,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

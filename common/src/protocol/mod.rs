@@ -1,6 +1,7 @@
 //! The protocol between the leader and workers: leases, directives, reports, tasks and their
 //! results.
 
+pub mod attached_items;
 pub mod context_extension;
 pub mod job_records;
 pub mod job_resources;

@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 /// The sessions to which a limit of a server applies.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum LimitScope {
     Server,
     Account(String),
@@ -22,7 +21,7 @@ pub enum LimitScope {
 
 impl LimitScope {
     /// Returns whether the limit counts change streams rather than connections.
-    pub(crate) fn is_replication(&self) -> bool {
+    pub fn is_replication(&self) -> bool {
         matches!(self, LimitScope::ReplicationSlots | LimitScope::LogSenders)
     }
 }
@@ -30,7 +29,6 @@ impl LimitScope {
 /// The limits that apply to one endpoint.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct ServerCapacity {
     /// Identifies the running server under all its addresses, if the account may read that.
     pub server_id: Option<String>,
@@ -54,7 +52,6 @@ impl ServerCapacity {
 /// The claims of other jobs on the server of an endpoint.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct ServerSharing {
     /// The connections that the server shows as free, but that are reserved.
     pub reserved: u32,

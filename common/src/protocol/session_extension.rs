@@ -19,7 +19,6 @@ use crate::spec::job::Endpoint;
 /// Further data that a worker sends to the leader with each report.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct ReportExtension {
     /// False for an older worker, which would run the member of a group as an independent job.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -53,7 +52,6 @@ pub struct ReportExtension {
 /// Further data that the leader sends to a worker with its directives.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct DirectivesExtension {
     /// What each active job needs on a worker.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -74,7 +72,6 @@ pub struct DirectivesExtension {
 /// The coordinators of a cluster, according to one of them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct ClusterMembers {
     /// The id of the cluster. Empty if the coordinator has not joined one.
     pub cluster: String,
@@ -87,7 +84,6 @@ pub struct ClusterMembers {
 
 /// The progress of an index task, as the server reports it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct IndexProgress {
     pub stage: String,
     /// The finished work in thousandths, if the server measures it.

@@ -121,7 +121,7 @@ pub enum SnapshotResult {
 }
 
 impl SnapshotTask {
-    pub(crate) fn name(&self) -> &'static str {
+    pub fn name(&self) -> &'static str {
         match self {
             SnapshotTask::Take(_) => "take_snapshot",
             SnapshotTask::Import(_) => "import_snapshot",
@@ -134,7 +134,7 @@ impl SnapshotTask {
     }
 
     /// Returns the number of source and target connections that the task uses.
-    pub(crate) fn connections(&self) -> (u32, u32) {
+    pub fn connections(&self) -> (u32, u32) {
         match self {
             SnapshotTask::Import(_) | SnapshotTask::Hold(_) => (0, 0),
             SnapshotTask::Discard { .. } => (0, 1),

@@ -16,7 +16,6 @@ use crate::verify::{DifferenceKind, TableRange};
 /// A user's request to sync ranges of a job's tables.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct SyncRequest {
     /// The ranges of one table must not overlap.
     pub ranges: Vec<TableRange>,
@@ -46,7 +45,6 @@ impl SyncRequest {
 /// The progress or the result of a job's most recent [`SyncRequest`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct SyncOutcome {
     pub is_finished: bool,
     /// The rows written so far, by source table name.
@@ -60,7 +58,6 @@ pub struct SyncOutcome {
 /// How a sync accounts for the changes that the source makes meanwhile.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum SyncMode {
     /// All tables are synced, and the log is replayed from a new position: a resync or an adoption.
     #[default]
@@ -75,7 +72,6 @@ pub enum SyncMode {
 /// `Seal` task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum SyncStep {
     /// Fence CDC, and wait until every logged commit is visible on the source. Returns `Followed`.
     Hold,
@@ -90,7 +86,6 @@ pub enum SyncStep {
 /// The scope of the running or the most recent sync of a job.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct SyncContext {
     pub mode: SyncMode,
     /// The synced tables; empty with [`SyncMode::NewPosition`] and once the sync has finished.
@@ -107,7 +102,6 @@ pub struct SyncContext {
 /// The work that a new target server must have, because replaying the log would not repeat it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct FinishedWork {
     /// The last `Seal` task, which has stored its number on the target.
     pub sealed: Option<TaskNo>,

@@ -271,7 +271,7 @@ impl TaskKind {
         }
     }
 
-    pub(crate) fn members_mut(&mut self) -> &mut [TaskKind] {
+    pub fn members_mut(&mut self) -> &mut [TaskKind] {
         match self {
             TaskKind::Batch(members) => members,
             kind => std::slice::from_mut(kind),
@@ -352,7 +352,7 @@ impl TaskKind {
     }
 
     /// Returns the task that replaces this one after it has had an owner.
-    pub(crate) fn into_retry(mut self) -> TaskKind {
+    pub fn into_retry(mut self) -> TaskKind {
         if let TaskKind::Resync(task) = &mut self
             && let ResyncTask::Repair(part) = &mut **task
         {
@@ -370,7 +370,7 @@ impl TaskKind {
     }
 
     /// Returns whether, in snapshot mode, the task must run on a worker that holds the snapshot.
-    pub(crate) fn reads_snapshot(&self) -> bool {
+    pub fn reads_snapshot(&self) -> bool {
         matches!(
             self,
             TaskKind::LargeObjects { .. } | TaskKind::Repair { .. }
@@ -379,7 +379,7 @@ impl TaskKind {
 
     /// Returns whether the task occupies a worker slot. Background tasks and tasks that only keep a
     /// snapshot open do not.
-    pub(crate) fn takes_slot(&self) -> bool {
+    pub fn takes_slot(&self) -> bool {
         let holds_snapshot = matches!(
             self.snapshot(),
             Some(SnapshotTask::Import(_) | SnapshotTask::Hold(_))

@@ -15,7 +15,6 @@ const ALL_PRIVILEGES: &str = "ALL";
 
 /// An object that has privileges on the source.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum Securable {
     /// A table, by its full name on the source. Rules and reloads create it under other names.
     Table(String),

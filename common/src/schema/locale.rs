@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 
 /// A database's encoding and locale.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct DatabaseLocale {
     /// The value of each option of `CREATE DATABASE` that is set.
     pub settings: BTreeMap<String, String>,

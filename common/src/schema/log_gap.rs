@@ -12,7 +12,6 @@ pub const HYPERTABLE: &str = "HYPERTABLE ";
 /// Why the change log does not cover a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum LogGap {
     /// The table, or one of the table partitions that are read through it, writes no WAL.
     Unlogged,

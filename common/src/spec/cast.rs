@@ -14,7 +14,6 @@ const USING: &str = "using";
 
 /// The right side of a cast.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Cast<'a> {
     /// The native target type. Without one, the column keeps its default or existing type.
     pub type_name: Option<&'a str>,

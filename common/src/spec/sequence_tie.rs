@@ -14,7 +14,6 @@ pub const ADVICE: &str = "if the application takes keys from such a sequence, ti
 
 /// States that a sequence must generate no value that a column holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct SequenceTie {
     /// The name on the side that has the sequence, with its schema unless that is the default one.
     pub sequence: String,

@@ -3,7 +3,6 @@
 //! This module defines the user's settings. One worker per job measures the load, the leader
 //! computes limits for the whole job, and every worker receives its share of them.
 
-pub(crate) mod leader;
 mod rate_and_duration_parsing;
 mod reasons;
 mod scheduled_limit_forecast;
@@ -17,21 +16,18 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::leader::ClusterThrottle;
-pub use self::leader::rate_shares::{FULL_SHARE, RateShares, SHARE_VALIDITY_MS, ShareHolder};
-pub use self::leader::server_limits::server_address;
 pub use self::rate_and_duration_parsing::{
     MetricValue, format_bytes_rate, format_duration_ms, format_rows_rate, parse_bytes_rate,
     parse_duration_ms, parse_rows_rate,
 };
 pub use self::reasons::{Kind, ThrottleReason, ThrottleRecord};
 pub use self::scheduled_limit_forecast::{ScheduledLimit, estimate_remaining_ms, forecast_limits};
-pub use self::time_windows::{TimeOfDay, TimeWindow, Weekdays, is_time_zone};
+pub use self::time_windows::{TimeOfDay, TimeWindow, Weekdays, WeeklySchedule, is_time_zone};
 pub use self::work_assignment_limits::{SchedulingLimits, ThrottleClass, throttle_class};
 pub use self::worker_messages::{
-    ConnectionDirective, ConnectionReport, HeldShare, LatencyProbe, LoadMeasurements,
-    MonitorAssignment, PollResult, ThrottleCheck, ThrottleDirectives, ThrottleReport,
-    WorkerAllowance,
+    ConnectionDirective, ConnectionReport, FULL_SHARE, HeldShare, LatencyProbe, LoadMeasurements,
+    MonitorAssignment, PollResult, SHARE_VALIDITY_MS, ThrottleCheck, ThrottleDirectives,
+    ThrottleReport, WorkerAllowance,
 };
 use crate::schema::Engine;
 use crate::spec::endpoint::Endpoint;
@@ -251,7 +247,7 @@ impl ThrottleSettings {
 
     /// Returns true if a load or replica lag limit is set. These limits slow the job gradually
     /// instead of pausing it.
-    fn has_gradual_limits(&self) -> bool {
+    pub fn has_gradual_limits(&self) -> bool {
         !self.max_load.is_empty() || !self.replicas.is_empty()
     }
 
@@ -272,7 +268,7 @@ impl ThrottleSettings {
     }
 }
 
-pub(crate) fn is_file_database(url: &str) -> bool {
+pub fn is_file_database(url: &str) -> bool {
     Engine::of_url(url).is_some_and(|engine| engine.facts().is_file)
 }
 

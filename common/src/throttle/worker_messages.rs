@@ -195,3 +195,9 @@ pub struct LatencyProbe {
     /// Statements per second that the server received from clients other than this worker.
     pub others: u64,
 }
+
+/// The entire rate limit, expressed as a share in millionths.
+pub const FULL_SHARE: u32 = 1_000_000;
+/// Time for which a worker may use its rate share after sending a report that the leader
+/// acknowledged. After that the worker waits. This is longer than a leader election takes.
+pub const SHARE_VALIDITY_MS: u64 = 5_000;

@@ -104,10 +104,7 @@ impl Transform {
     }
 
     /// Like [`Transform::compile`], even if rows pass through unchanged.
-    pub(crate) fn new(
-        table: &TablePlan,
-        salts: &BTreeMap<String, Vec<u8>>,
-    ) -> Result<Transform, Failure> {
+    pub fn new(table: &TablePlan, salts: &BTreeMap<String, Vec<u8>>) -> Result<Transform, Failure> {
         let filter = match table.rule.as_ref().and_then(|rule| rule.filter.as_ref()) {
             Some(text) => Some(Expression::compile(text, &table.source).map_err(|what| {
                 let what = format!("{}: filter: {what}", table.source.full_name());

@@ -19,7 +19,6 @@ pub const LISTED_KEYS_MAX: usize = 50_000;
 
 /// The result of a scan of row versions. Keys have the notation of [`format_key`].
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct RowVersions {
     /// The digest of the unchanged rows, which covers each row's key and number of NULLs.
     pub unchanged: Digest,

@@ -104,7 +104,7 @@ impl TablePlan {
     }
 
     /// Returns whether a column of the rows is generated, and either side stores its values.
-    pub(crate) fn has_stored_result(&self, column: &Column) -> bool {
+    pub fn has_stored_result(&self, column: &Column) -> bool {
         let is_virtual = column.generated.as_ref().is_some_and(|it| !it.stored);
         is_stored_generated(column)
             || (is_virtual
@@ -115,7 +115,7 @@ impl TablePlan {
     }
 
     /// Returns whether the target may compute other values for a generated column of the rows.
-    pub(crate) fn may_recompute(&self, column: &Column, spec: &JobSpec) -> bool {
+    pub fn may_recompute(&self, column: &Column, spec: &JobSpec) -> bool {
         let name = format!(
             "{}.{}",
             self.source.full_name(),

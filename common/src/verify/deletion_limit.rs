@@ -34,7 +34,7 @@ impl PlannedChanges {
         }
     }
 
-    pub(crate) fn merge(&mut self, other: PlannedChanges) {
+    pub fn merge(&mut self, other: PlannedChanges) {
         self.target_rows += other.target_rows;
         self.deleted += other.deleted;
         self.inserted += other.inserted;
@@ -110,7 +110,7 @@ pub fn check<'a>(
 /// Fails if an adoption would delete or overwrite most of the target's rows, because only equal rows
 /// show that the databases belong together. All tables count together, since every row of one busy
 /// table may have changed since a dump.
-pub(crate) fn check_adoption<'a>(
+pub fn check_adoption<'a>(
     spec: &JobSpec,
     tables: impl Iterator<Item = (&'a TablePlan, PlannedChanges)>,
 ) -> Result<(), Failure> {

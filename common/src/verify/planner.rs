@@ -299,7 +299,7 @@ impl ComparedEndpoints {
 }
 
 /// Returns whether a table's partitions are also valid key ranges on the target.
-pub(crate) fn ranges_apply_to_target(plan: &Plan, table: &TablePlan) -> bool {
+pub fn ranges_apply_to_target(plan: &Plan, table: &TablePlan) -> bool {
     let columns: Vec<Column> = table.target.copied_columns().cloned().collect();
     is_aligned(table, &columns, ComparedEndpoints::from_plan(plan))
 }
@@ -516,7 +516,7 @@ fn without_unpaired(table: &mut TablePlan, pairs: &[Option<Column>]) -> Result<(
 
 /// Replaces a split by rowid with one by the column that aliases it, which also exists on the other
 /// side.
-pub(crate) fn use_rowid_alias(table: &mut TablePlan, engine: Engine) {
+pub fn use_rowid_alias(table: &mut TablePlan, engine: Engine) {
     let [key] = table.source.primary_key.as_slice() else {
         return;
     };

@@ -7,13 +7,14 @@
 use std::pin::Pin;
 
 use common::base::error_code::{Code, Failure};
+use common::base::failure_json::API_VERSION;
 use common::base::fault_injection::Fault;
 use common::base::id::{JobId, JobUid, WorkerId};
 use common::base::limits::MESSAGE_BYTES_MAX;
 use common::plan::objects::omission_script::OmissionScript;
 use common::spec::job::{JobSpec, JobSpecExtension};
-use common::state::{Applied, Command, ExtendedCommand, Intent, State, SwitchRequest};
-use common::status::{self, API_VERSION, PeerListEntry, PeersStatus};
+use control::state::{Applied, Command, Intent, State, SwitchRequest};
+use control::status::{self, PeerListEntry, PeersStatus};
 use futures::Stream;
 use proto::v1;
 use proto::v1::admin_client::AdminClient;
@@ -169,14 +170,11 @@ impl AdminService {
         extension: JobSpecExtension,
     ) -> Reply {
         let (uid, spec) = self.admit_job(&request)?;
-        let submit = if extension.is_default() {
-            Command::SubmitJob { uid, spec }.into()
-        } else {
-            ExtendedCommand::SubmitJob {
-                uid,
-                spec,
-                extension: Box::new(extension),
-            }
+        let extension = Box::new(extension);
+        let submit = Command::SubmitExtendedJob {
+            uid,
+            spec,
+            extension,
         };
         let applied = self.shared.propose(submit).await?;
         if fault_injection::inject(Fault::AdminAfterSubmit).await {
@@ -217,7 +215,7 @@ impl AdminService {
         };
         self.shared.confirm_leadership().await?;
         if self.is_group(&request.job) {
-            let command = ExtendedCommand::SetGroupThrottle {
+            let command = Command::SetGroupThrottle {
                 name: request.job.clone(),
                 throttle: spec.throttle,
                 before: before.map(|it| it.throttle),
@@ -249,18 +247,18 @@ impl AdminService {
         };
         self.shared.confirm_leadership().await?;
         let job = self.find_job_or_primary(&request.job)?;
-        let command: ExtendedCommand = match command(job) {
+        let command = match command(job) {
             Command::SetIntent { intent, .. } if self.is_group(&request.job) => {
-                ExtendedCommand::SetGroupIntent {
+                Command::SetGroupIntent {
                     name: request.job.clone(),
                     intent,
                 }
             }
             complete @ Command::Complete { .. } => {
                 self.refuse_member(&request.job, job, "complete")?;
-                complete.into()
+                complete
             }
-            other => other.into(),
+            other => other,
         };
         self.shared.propose(command).await?;
         self.job_or_group_reply(&request.job, job)
@@ -318,7 +316,12 @@ impl AdminService {
             return self.resync_group(&request.job, Default::default()).await;
         }
         let job = self.find_job(&request.job)?;
-        self.shared.propose(Command::Resync { job }).await?;
+        self.shared
+            .propose(Command::Resync {
+                job,
+                overrides: Default::default(),
+            })
+            .await?;
         self.job_status_reply(job)
     }
 
@@ -370,8 +373,10 @@ impl AdminService {
                 spec: job.spec.redacted(),
                 declared_throttle: job.declared_throttle.clone(),
             };
-            let mut extension = JobSpecExtension::default();
-            extension.group = job.group().cloned();
+            let mut extension = JobSpecExtension {
+                group: job.group().cloned(),
+                ..JobSpecExtension::default()
+            };
             if let Some(plan) = job
                 .plan
                 .as_ref()

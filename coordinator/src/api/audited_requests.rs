@@ -3,7 +3,7 @@
 
 use common::spec::job::{JobSpec, THROTTLE_KEY, diff_specs};
 use common::spec::job_file::diff_throttle;
-use common::state::State;
+use control::state::State;
 use proto::v1;
 use serde::Deserialize;
 

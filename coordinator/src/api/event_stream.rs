@@ -6,8 +6,8 @@
 use std::collections::VecDeque;
 
 use common::base::id::JobId;
-use common::state::State;
-use common::status::event_to_json;
+use control::state::State;
+use control::status::event_to_json;
 use futures::{Stream, stream};
 use proto::v1;
 use tokio::sync::watch;

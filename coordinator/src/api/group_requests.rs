@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use common::base::error_code::{Code, Failure};
 use common::base::id::{JobId, JobUid};
-use common::control::cluster_observations::ClusterView;
 use common::spec::job::{JobSpec, JobSpecExtension, RewriteOverrides};
-use common::state::{ExtendedCommand, Job, State};
-use common::status;
+use control::scheduling::cluster_observations::ClusterView;
+use control::state::{Command, Job, State};
+use control::status;
 use proto::v1;
 use serde_json::{Value, json};
 use tonic::{Code as Grpc, Status};
@@ -39,7 +39,7 @@ impl AdminService {
             }
             members.push((uid, *spec, extension));
         }
-        self.propose_to_group(&request.group, ExtendedCommand::SubmitGroup { members })
+        self.propose_to_group(&request.group, Command::SubmitGroup { members })
             .await
     }
 
@@ -85,14 +85,14 @@ impl AdminService {
         Err(proto::failure_to_status(Grpc::FailedPrecondition, &failure))
     }
 
-    pub(super) async fn propose_to_group(&self, group: &str, command: ExtendedCommand) -> Reply {
+    pub(super) async fn propose_to_group(&self, group: &str, command: Command) -> Reply {
         self.shared.propose(command).await?;
         self.group_reply(group)
     }
 
     pub(super) async fn resync_group(&self, group: &str, overrides: RewriteOverrides) -> Reply {
         let name = group.to_owned();
-        self.propose_to_group(group, ExtendedCommand::ResyncGroup { name, overrides })
+        self.propose_to_group(group, Command::ResyncGroup { name, overrides })
             .await
     }
 }

@@ -3,7 +3,7 @@
 use common::base::error_code::Code;
 use common::base::limits::MESSAGE_BYTES_MAX;
 use common::spec::job::JobSpec;
-use common::state::ExtendedCommand;
+use control::state::Command;
 use proto::v1;
 use proto::v1::jobs_client::JobsClient;
 use serde::de::DeserializeOwned;
@@ -83,7 +83,7 @@ impl JobsService {
         }
         let job = self.admin.find_job(&request.job)?;
         self.shared
-            .propose(ExtendedCommand::Resync { job, overrides })
+            .propose(Command::Resync { job, overrides })
             .await?;
         self.admin.job_status_reply(job)
     }
@@ -94,7 +94,7 @@ impl JobsService {
         self.shared.confirm_leadership().await?;
         let job = self.admin.find_job(&call.job)?;
         self.shared
-            .propose(ExtendedCommand::SyncTables { job, request })
+            .propose(Command::SyncTables { job, request })
             .await?;
         self.admin.job_status_reply(job)
     }

@@ -4,9 +4,10 @@ use std::panic::catch_unwind;
 
 use common::access::{Role, Token, canonical_serial, check_user_name};
 use common::base::error_code::{Code, Failure};
+use common::base::failure_json::API_VERSION;
 use common::base::limits::MESSAGE_BYTES_MAX;
-use common::state::{Command, ExtendedCommand, OperatorRequest, State};
-use common::status::{self, API_VERSION};
+use control::state::{Command, OperatorRequest, State};
+use control::status::{self};
 use proto::v1;
 use proto::v1::operator_client::OperatorClient;
 use proto::v1::users_client::UsersClient;
@@ -258,7 +259,7 @@ impl OperatorService {
         });
         let reply = json!({ "api_version": API_VERSION, "user": name, "known": is_known });
         self.shared
-            .propose(ExtendedCommand::RevokeUser { name })
+            .propose(Command::Operator(OperatorRequest::RevokeUser { name }))
             .await?;
         self.shared.publish_credentials();
         Ok(json_reply(&reply))

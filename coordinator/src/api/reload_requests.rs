@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use common::base::error_code::{Code, Failure};
 use common::base::id::JobId;
-use common::state::{Command, ExtendedCommand, Job, Phase, State};
+use control::state::{Command, Job, Phase, State};
 use proto::v1;
 use serde_json::Value;
 use tonic::Code as Grpc;
@@ -44,9 +44,9 @@ impl AdminService {
         let tables = patterns.clone();
         let command = if is_group {
             let name = name.clone();
-            ExtendedCommand::ReloadGroup { name, tables }
+            Command::ReloadGroup { name, tables }
         } else {
-            Command::Reload { job, tables }.into()
+            Command::Reload { job, tables }
         };
         self.shared.propose(command).await?;
         let inspections =

@@ -8,8 +8,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use common::base::error_code::{Code, Failure};
 use common::base::id::JobUid;
 use common::spec::job::{JobPurpose, JobSpec, JobSpecExtension};
-use common::state::{ExtendedCommand, State};
 use common::transform::expression;
+use control::state::{Command, State};
 use tonic::{Code as Grpc, Status};
 
 /// Maximum size of a job as JSON. It is several times the JSON size of the largest allowed job
@@ -122,10 +122,13 @@ pub fn admit_reload(spec: JobSpec, tables: &[String]) -> Result<(), Status> {
 }
 
 /// Applies `command` to a copy of the state, so that a bug which validation missed fails only this request.
-pub fn applies_without_panic(mut draft: State, command: &ExtendedCommand) -> bool {
+pub fn applies_without_panic(mut draft: State, command: &Command) -> bool {
     let at = draft.now();
     catch_unwind(AssertUnwindSafe(|| {
-        draft.apply_commands(at, [command.clone()])
+        draft.apply_entry(control::state::Entry {
+            at,
+            commands: vec![command.clone()],
+        })
     }))
     .is_ok()
 }

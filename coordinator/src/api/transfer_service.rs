@@ -8,7 +8,7 @@ use common::base::id::{JobId, TableNo};
 use common::base::limits::{MESSAGE_BYTES_MAX, PAGE_BYTES};
 use common::plan::pagination::{all_pages, table_pages};
 use common::protocol::lease::Lease;
-use common::state::{Command, Job, State};
+use control::state::{Command, Job, State};
 use futures::{Stream, stream};
 use proto::v1::transfer_client::TransferClient;
 use proto::{ConvertError, v1};

@@ -13,7 +13,7 @@ use common::base::id::{JobId, JobUid, TableNo};
 use common::base::limits::MESSAGE_BYTES_MAX;
 use common::plan::Plan;
 use common::protocol::messages::{JobContext, WorkerReport};
-use common::state::Job;
+use control::state::Job;
 use futures::{Stream, stream};
 use proto::v1;
 use proto::v1::worker_client::WorkerClient;

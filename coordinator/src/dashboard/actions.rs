@@ -12,11 +12,11 @@ use common::spec::job_file::{
     ConfigEntry, ConfigNode, ConfigValue, FileProblem, merge_tree, read_throttle, remove_key,
     throttle_to_tree,
 };
-use common::status::JobsStatus;
-use common::status::verification_job::{
+use common::verify::TableRange;
+use control::status::JobsStatus;
+use control::status::verification_job::{
     derive_verify_spec, last_number, reverse_job_name, verify_job_name,
 };
-use common::verify::TableRange;
 use proto::v1;
 use proto::v1::admin_server::Admin;
 use proto::v1::jobs_server::Jobs;

@@ -12,7 +12,8 @@ use axum::routing::{get, post};
 use axum::{Json, Router};
 use common::access::{Caller, Role};
 use common::base::error_code::{Code, Failure};
-use common::status::{self, API_VERSION, PeersStatus, TransactionsStatus, WorkersStatus};
+use common::base::failure_json::API_VERSION;
+use control::status::{PeersStatus, TransactionsStatus, WorkersStatus};
 use maud::Markup;
 use proto::v1;
 use proto::v1::admin_server::Admin;
@@ -63,7 +64,7 @@ impl IntoResponse for ApiError {
             Code::Internal => StatusCode::INTERNAL_SERVER_ERROR,
             _ => StatusCode::CONFLICT,
         };
-        let body = status::failure_to_json(&self.0, self.0.code.exit());
+        let body = common::base::failure_json::failure_to_json(&self.0, self.0.code.exit());
         (status, Json(body)).into_response()
     }
 }

@@ -4,8 +4,8 @@ use common::base::count_formatting::{format_seconds, plural};
 use common::base::error_code::{Code, Failure};
 use common::base::shell_quoting::shell_word;
 use common::plan::preflight_result::{Check, CheckOutcome};
-use common::state::{Intent, Phase};
-use common::status::{CutoverStatus, FollowStage, JobStatus, NO_WORKER};
+use control::state::{Intent, Phase};
+use control::status::{CutoverStatus, FollowStage, JobStatus, NO_WORKER};
 use serde::Serialize;
 
 use super::queries::JobSummary;

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use common::base::id::{JobId, Millis};
-use common::state::{Intent, Phase};
-use common::status::progress::RateMeter;
+use control::state::{Intent, Phase};
+use control::status::progress::RateMeter;
 use serde::{Deserialize, Serialize};
 
 use super::queries::{JobSummary, Sample, Samples};

@@ -21,7 +21,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use axum::Router;
 use axum::middleware::{from_fn_with_state, map_response};
 use common::access::{Caller, Role, hash_token};
-use common::state::Phase;
+use control::state::Phase;
 use proto::v1;
 use proto::v1::operator_server::Operator;
 use serde::de::DeserializeOwned;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use common::base::id::PartitionNo;
-use common::state::{Job, Partition, PartitionStage, State};
+use control::state::{Job, Partition, PartitionStage, State};
 use serde::{Deserialize, Serialize};
 
 const CELLS_MAX: usize = 600;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use common::plan::data_loss::{Fidelity, PossibleLoss};
 use common::schema::inventory::Item;
-use common::state::Job;
+use control::state::Job;
 use serde::{Deserialize, Serialize};
 
 use super::paging::{PageFilter, Paging};

@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 
 use common::cutover::Side;
 use common::plan::preflight_result::{Check, CheckOutcome, CheckScope};
-use common::state::{Intent, Phase};
-use common::status::{PeerListEntry, TransactionListEntry, WorkerStatus};
+use control::state::{Intent, Phase};
+use control::status::{PeerListEntry, TransactionListEntry, WorkerStatus};
 use serde::{Deserialize, Serialize};
 
 use super::assessment::{Assessment, Health};

@@ -3,10 +3,10 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use common::state::{Intent, Job, Phase, State};
-use common::status::progress::{is_copied, table_progress};
-use common::status::{self, JobStatus, JobStatusExtension, TableStateStatus, TableStatus};
 use common::verify::TableVerdict;
+use control::state::{Intent, Job, Phase, State};
+use control::status::progress::{is_copied, table_progress};
+use control::status::{self, JobStatus, JobStatusExtension, TableStateStatus, TableStatus};
 use serde::{Deserialize, Serialize};
 
 use super::paging::{PageFilter, Paging, matches_search};

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use common::base::error_code::{Code, Failure};
 use common::base::limits::TICK_MS;
-use common::control::planning::PlanningInput;
-use common::state::Command;
+use control::scheduling::planning::PlanningInput;
+use control::state::Command;
 use tokio::time::sleep;
 
 use super::{RETRY_DELAY, random_seed};

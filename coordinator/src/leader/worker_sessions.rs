@@ -10,14 +10,15 @@ use std::time::Duration;
 
 use common::base::id::{Millis, WorkerId};
 use common::base::limits::Limits;
-use common::control::cluster_observations::{ClusterView, WorkerView};
-use common::control::failure_detector::{FailureDetector, WorkerHealth};
-use common::control::{placement, two_phase_commit};
 use common::protocol::lease::Lease;
-use common::protocol::messages::{self, Directives, WorkerReport};
+use common::protocol::messages::WorkerHello;
+use common::protocol::messages::{Directives, WorkerReport};
 use common::protocol::session_extension::{ClusterMembers, DirectivesExtension, ReportExtension};
-use common::state::{Command, State, WorkerHello};
 use common::throttle::{ThrottleDirectives, ThrottleReport};
+use control::scheduling::cluster_observations::{ClusterView, WorkerView};
+use control::scheduling::failure_detector::{FailureDetector, WorkerHealth};
+use control::scheduling::{placement, two_phase_commit};
+use control::state::{Command, State};
 use proto::v1;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -280,11 +281,13 @@ impl LeaderState {
     ) -> Vec<PendingDirectives> {
         let now = Instant::now();
         view.throttles.decide(state, self.term, time);
-        let mut extension = DirectivesExtension::default();
-        extension.job_resources = placement::job_resources(state);
-        extension.shared_servers = view.throttles.shared_servers(state);
-        extension.deferred_checkpoints = state.deferred_checkpoints();
-        extension.coordinators = Some(coordinators.clone());
+        let mut extension = DirectivesExtension {
+            job_resources: placement::job_resources(state),
+            shared_servers: view.throttles.shared_servers(state),
+            deferred_checkpoints: state.deferred_checkpoints(),
+            coordinators: Some(coordinators.clone()),
+            ..DirectivesExtension::default()
+        };
         let mut due = Vec::new();
         for (id, session) in &mut self.sessions {
             let Some(worker) = session.worker else {
@@ -295,8 +298,8 @@ impl LeaderState {
                 session.worker = None;
                 continue;
             }
-            extension.logs_to_measure = common::status::logs_to_measure(state, view, worker);
-            let units = messages::directive_summary(state, worker);
+            extension.logs_to_measure = control::status::logs_to_measure(state, view, worker);
+            let units = control::scheduling::directives::directive_summary(state, worker);
             let throttle = view.throttles.orders(state, worker);
             if let Some((at, sent)) = &session.sent
                 && (&sent.units, &sent.throttle, &sent.extension) == (&units, &throttle, &extension)
@@ -307,7 +310,7 @@ impl LeaderState {
             let directives = Directives {
                 term: self.term,
                 worker,
-                wanted: messages::worker_directives(state, worker),
+                wanted: control::scheduling::directives::worker_directives(state, worker),
                 self_stop_ms: limits.self_stop_ms(),
                 heard: session.acked_seq,
                 keep_ms: limits.keep_ms(),

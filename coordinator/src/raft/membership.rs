@@ -64,8 +64,10 @@ fn refused(why: impl Into<String>) -> ProposeError {
 impl Consensus {
     /// Returns the addresses at which workers and clients reach this cluster.
     pub(crate) fn members(&self) -> ClusterMembers {
-        let mut members = ClusterMembers::default();
-        members.cluster = self.inner.network.cluster_id();
+        let mut members = ClusterMembers {
+            cluster: self.inner.network.cluster_id(),
+            ..ClusterMembers::default()
+        };
         let has_leader = self.inner.role.borrow().leader.is_some();
         if has_leader {
             let stored = self.metrics().membership_config;

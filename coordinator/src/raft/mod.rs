@@ -26,7 +26,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use common::base::id::Millis;
 use common::base::limits::MESSAGE_BYTES_MAX;
-use common::state::{Applied, Command, Rejected, State};
+use control::state::{Applied, Command, Rejected, State};
 use openraft::StorageHelper;
 use openraft::error::{CheckIsLeaderError, ClientWriteError, RaftError};
 use proto::v1::raft_server::RaftServer;

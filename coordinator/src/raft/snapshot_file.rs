@@ -5,7 +5,7 @@ use std::ops::Bound;
 use std::path::Path;
 
 use common::base::error_code::{Code, Failure};
-use common::state::State;
+use control::state::State;
 
 use super::injectable_io::IoHooks;
 use super::storage::redb_file::{DiskError, add_checksum, verify_checksum};

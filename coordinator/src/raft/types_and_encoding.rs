@@ -7,7 +7,7 @@ use bytes::Bytes;
 use common::access::AuditedCall;
 use common::base::id::Millis;
 use common::base::limits::MESSAGE_BYTES_MAX;
-use common::state::{Applied, Command, ExtendedCommand, Rejected};
+use control::state::{Applied, Command, Rejected};
 use openraft::storage::RaftStateMachine;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 /// Results of applying one log entry: one for each command, in order.
 pub(crate) type CommandResults = Vec<Result<Applied, Rejected>>;
 
-/// The content of one Raft log entry: a `common::state::Entry`, and optional fields that older versions ignore.
+/// The content of one Raft log entry: a `control::state::Entry`, and optional fields that older versions ignore.
 /// During a rolling upgrade, old followers can therefore accept the entries of a new leader.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Proposal {
@@ -24,7 +24,7 @@ pub(crate) struct Proposal {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commands: Option<Vec<Command>>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub extended: Vec<ExtendedCommand>,
+    pub extended: Vec<Command>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub audit: Option<Box<AuditedCall>>,
     /// A snapshot file to be restored.
@@ -40,20 +40,6 @@ impl Default for Proposal {
             extended: Vec::new(),
             audit: None,
             snapshot: None,
-        }
-    }
-}
-
-impl From<ExtendedCommand> for Proposal {
-    fn from(command: ExtendedCommand) -> Proposal {
-        let (commands, extended) = match command {
-            ExtendedCommand::Released(command) => (Some(vec![*command]), Vec::new()),
-            command => (None, vec![command]),
-        };
-        Proposal {
-            commands,
-            extended,
-            ..Proposal::default()
         }
     }
 }
@@ -171,6 +157,15 @@ const _: fn() = || {
     fn assert_state_machine<T: RaftStateMachine<TypeConfig>>() {}
     assert_state_machine::<super::storage::state_machine::StateMachine>();
 };
+
+impl From<Command> for Proposal {
+    fn from(command: Command) -> Proposal {
+        Proposal {
+            commands: Some(vec![command]),
+            ..Proposal::default()
+        }
+    }
+}
 
 #[cfg(test)]
 mod tests {

@@ -2,7 +2,7 @@
 
 use common::base::error_code::{Code, Failure};
 use common::spec::job::{JobSpec, WebhookUrl};
-use common::state::State;
+use control::state::State;
 use reqwest::Url;
 
 /// Checks the webhook of a job that is submitted or amended. A client that builds the job from

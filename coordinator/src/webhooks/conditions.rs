@@ -7,11 +7,12 @@ use std::collections::BTreeMap;
 
 use common::base::count_formatting::{format_bytes, format_seconds};
 use common::base::error_code::Code;
+use common::base::failure_json::API_VERSION;
 use common::base::id::{JobId, Millis};
-use common::control::cluster_observations::ClusterView;
 use common::spec::job::{NotifyEvent, WebhookUrl};
-use common::state::{Job, Phase, State};
-use common::status::{self, API_VERSION, FollowStatus};
+use control::scheduling::cluster_observations::ClusterView;
+use control::state::{Job, Phase, State};
+use control::status::{self, FollowStatus};
 use serde::Serialize;
 
 /// A change to a job's record of sent notifications.

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use common::base::id::JobId;
-use common::state::State;
+use control::state::State;
 use reqwest::StatusCode;
 use tokio::time::timeout;
 

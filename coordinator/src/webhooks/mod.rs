@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use common::base::id::{JobId, Millis};
 use common::spec::job::NotifyEvent;
-use common::state::Command;
+use control::state::Command;
 use futures::StreamExt;
 use futures::future::{BoxFuture, FutureExt};
 use futures::stream::FuturesUnordered;

@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use common::base::id::Millis;
-use common::state::{Command, WorkerHello};
+use common::protocol::messages::WorkerHello;
+use control::state::Command;
 use coordinator::raft::{Consensus, IoHooks, RaftConfig, StartError};
 
 use crate::START_DEADLINE;

@@ -3,7 +3,7 @@
 
 #![allow(dead_code)]
 
-#[path = "../../../common/tests/support/fixtures.rs"]
+#[path = "../../../control/tests/support/fixtures.rs"]
 mod fixtures;
 
 use std::time::Duration;
@@ -12,6 +12,7 @@ use common::base::id::{JobId, JobUid};
 use common::base::limits::Limits;
 use common::plan::LoadSummary;
 use common::protocol::lease::WorkUnit;
+use common::protocol::messages::WorkerHello;
 use common::protocol::messages::{
     Ack, Directive, Directives, WorkOrder, WorkUnitOutcome, WorkerReport,
 };
@@ -19,8 +20,7 @@ use common::protocol::task::{TaskKind, TaskResult};
 use common::row::digest::Digest;
 use common::schema::{Catalog, InspectedTable, KeyBound, KeySample, TableSchema};
 use common::spec::job::{Endpoint, JobSpec};
-use common::state::WorkerHello;
-use common::status::JobStatus;
+use control::status::JobStatus;
 use coordinator::{Coordinator, CoordinatorConfig};
 use proto::v1;
 use proto::v1::admin_client::AdminClient;

@@ -7,7 +7,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use common::base::id::{Millis, WorkerId};
-use common::state::{Applied, Command, WorkerHello};
+use common::protocol::messages::WorkerHello;
+use control::state::{Applied, Command};
 
 use crate::raft_member::{SharedState, lock};
 use crate::rng::Rng;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use common::base::id::WorkerId;
-use common::state::{EventKind, State};
+use control::state::{EventKind, State};
 
 use crate::client::{AckedProposal, ClientHistory};
 use crate::raft_member::{RaftMember, SharedState, lock};

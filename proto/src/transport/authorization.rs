@@ -9,7 +9,7 @@ use axum::response::{IntoResponse, Response};
 use common::access::permissions::required_role;
 use common::access::{Caller, Role, hash_token};
 use common::base::error_code::{Code, Failure};
-use common::status::failure_to_json;
+use common::base::failure_json::failure_to_json;
 use tonic::metadata::MetadataMap;
 
 use super::listener::Peer;

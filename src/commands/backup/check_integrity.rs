@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use common::archive::is_backup_name;
 use common::base::error_code::{Code, Failure};
-use common::status::API_VERSION;
+use common::base::failure_json::API_VERSION;
 use connector_archive::StoreFolder;
 use connector_archive::backup::backup_catalog;
 use connector_archive::restore::integrity_check::{

@@ -1,7 +1,7 @@
 //! `sterna backup list` and `sterna backup show`: print the backups in an archive and the contents
 //! of one backup.
 
-use common::status::API_VERSION;
+use common::base::failure_json::API_VERSION;
 use connector_archive::backup::backup_catalog::{
     self, BackupState, BackupSummary, IncompleteBackup, ListedBackup,
 };

@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use common::archive::{ArchiveTimestamp, SchemaChange, SchemaChangeEffect};
+use common::base::failure_json::API_VERSION;
 use common::base::id::Millis;
 use common::cdc::LogOrder;
 use common::spec::job::{Endpoint, JobSpec};
-use common::status::API_VERSION;
 use connector_archive::StoreFolder;
 use connector_archive::backup::backup_catalog::{self, ChainLink};
 use connector_archive::restore::transaction_log::{self, TableEffect};

@@ -8,14 +8,14 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use common::archive::retention::RetentionPolicy;
 use common::archive::{backup_start_time, is_backup_of_job};
+use common::base::failure_json::API_VERSION;
 use common::base::id::{JobUid, Millis};
-use common::state::Phase;
-use common::status::API_VERSION;
 use connector_archive::StoreFolder;
 use connector_archive::backup::backup_catalog::{
     self, BackupState, IncompleteBackup, ListedBackup,
 };
 use connector_base::Role;
+use control::state::Phase;
 use serde_json::{Value, json};
 
 use super::open_archive;

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use common::assessment::decision::Decision;
 use common::plan::preflight_result::{Check, CheckOutcome};
 use common::spec::group::{GroupKind, GroupMember};
-use common::status::merge_member_lists;
+use control::status::merge_member_lists;
 
 use super::CheckResults;
 use super::assessment::Assessment;

@@ -8,11 +8,11 @@ mod resolved_job_file;
 mod setting;
 
 use common::base::error_code::{Code, Failure};
+use common::base::failure_json::API_VERSION;
 use common::base::glob_pattern::Pattern;
 use common::base::id::JobUid;
 use common::plan::preflight_result::{Check, CheckOutcome};
 use common::spec::group::GroupMember;
-use common::status::API_VERSION;
 use worker::preflight;
 
 use self::assessment::Assessment;

@@ -60,7 +60,6 @@ impl Setting {
             JobSetting::CaseInsensitive(to) => plain("", "case_insensitive", to),
             JobSetting::Accept(text) => item("", "accept", text),
             JobSetting::SetReplicaIdentity => plain("follow", "set_replica_identity", true),
-            other => unreachable!("{other:?} has no job file key"),
         }
     }
 

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use common::access::{Role, canonical_serial, check_user_name};
 use common::base::error_code::{Code, Failure};
-use common::status::API_VERSION;
+use common::base::failure_json::API_VERSION;
 use proto::tls::authority::{self, CertificateRequest, PemPair};
 use proto::tls::certificate::CertificateInfo;
 use proto::tls::directory::AUTHORITY_FILE;

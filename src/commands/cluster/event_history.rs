@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use common::base::error_code::{Code, Failure};
-use common::status::{event_details, event_unit};
+use control::status::{event_details, event_unit};
 use proto::v1::EventsRequest;
 use serde_json::Value;
 

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use common::base::error_code::Code;
-use common::status::API_VERSION;
+use common::base::failure_json::API_VERSION;
 use coordinator::raft::snapshot_file;
 use proto::v1;
 use serde_json::{Value, json};

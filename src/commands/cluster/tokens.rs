@@ -1,7 +1,7 @@
 //! `sterna token`: creates, lists and revokes access tokens. The cluster receives only the hash of a new secret.
 
 use common::access::hash_token;
-use common::status::API_VERSION;
+use common::base::failure_json::API_VERSION;
 use proto::tls::authority::new_token_secret;
 use proto::v1;
 use serde_json::{Value, json};

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use common::state::Phase;
-use common::status::JobStatus;
+use control::state::Phase;
+use control::status::JobStatus;
 use proto::v1;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use common::base::error_code::{Code, Failure};
-use common::status::{PeersStatus, WorkerStatus, WorkersStatus};
+use control::status::{PeersStatus, WorkerStatus, WorkersStatus};
 use proto::v1;
 use rustix::process::Signal;
 use secrecy::{ExposeSecret, SecretString};

@@ -17,8 +17,8 @@ mod target_cleanup;
 use std::hash::{BuildHasher, RandomState};
 
 use common::base::error_code::{Code, Failure};
+use common::base::failure_json::API_VERSION;
 use common::spec::job::JobSpec;
-use common::status::API_VERSION;
 use serde_json::json;
 use tokio::time::Instant;
 

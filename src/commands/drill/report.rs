@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use common::base::error_code::Failure;
-use common::status::PartitionCounts;
+use control::status::PartitionCounts;
 use serde::Serialize;
 
 use super::comparison::TableComparison;

@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use common::base::error_code::{Code, Failure};
 use common::base::id::JobUid;
 use common::plan::Plan;
-use common::state::Phase;
 use connector_sqlite::demo_database::create_sample_database;
+use control::state::Phase;
 use tempfile::TempDir;
 use tokio::time::Instant;
 

@@ -19,7 +19,7 @@ pub fn run(code: Option<&str>, global: &GlobalArgs) -> Result<u8> {
     match (code.map(find_topic).transpose()?, global.output) {
         (None, OutputFormat::Table) => output::print_line(&render_code_list())?,
         (None, OutputFormat::Json) => output::print_json(&json!({
-            "api_version": common::status::API_VERSION,
+            "api_version": common::base::failure_json::API_VERSION,
             "errors": Code::ALL.iter().map(|code| error_code_json(*code)).collect::<Vec<_>>(),
             "losses": Loss::ALL.iter().map(|loss| loss_code_json(*loss)).collect::<Vec<_>>(),
         }))?,
@@ -60,7 +60,7 @@ fn render_code_list() -> String {
 
 fn error_code_json(code: Code) -> serde_json::Value {
     json!({
-        "api_version": common::status::API_VERSION,
+        "api_version": common::base::failure_json::API_VERSION,
         "code": code.as_str(),
         "title": code.title(),
         "effect": code.effect(),
@@ -71,7 +71,7 @@ fn error_code_json(code: Code) -> serde_json::Value {
 
 fn loss_code_json(loss: Loss) -> serde_json::Value {
     json!({
-        "api_version": common::status::API_VERSION,
+        "api_version": common::base::failure_json::API_VERSION,
         "code": loss.code(),
         "values": loss.title(),
         "once_accepted": loss.accepted(),

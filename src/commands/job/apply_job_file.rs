@@ -11,8 +11,8 @@ use common::engine::server_url::names_same_database;
 use common::engine::url_encoding::equal_ignoring_tls;
 use common::spec::group::expansion::{GroupSpec, MemberJob};
 use common::spec::job::{JobSpec, OptionChange, diff_specs, is_same_migration};
-use common::state::{Intent, Phase};
-use common::status::{JobStatus, SpecStatus};
+use control::state::{Intent, Phase};
+use control::status::{JobStatus, SpecStatus};
 use serde_json::{Value, json};
 
 use crate::cli::{ApplyArgs, GlobalArgs, OutputFormat};

@@ -1,9 +1,9 @@
 //! `sterna complete`: finishes a CDC job. After a cutover, first lists what will be removed and
 //! kept on each side, and asks for confirmation.
 
-use common::state::Phase;
-use common::status::JobStatus;
-use common::status::completion::describe_cleanup;
+use control::state::Phase;
+use control::status::JobStatus;
+use control::status::completion::describe_cleanup;
 
 use super::pause_resume_cancel;
 use crate::cli::{CompleteArgs, GlobalArgs, OutputFormat};

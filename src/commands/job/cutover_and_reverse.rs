@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use common::base::error_code::{Code, Failure};
 use common::cutover::Side;
+use common::cutover::refusal::cutover_refusal;
 use common::plan::preflight_result::{Check, CheckOutcome};
-use common::state::{CutoverStep, cutover_refusal, with_failback_remedy};
-use common::status::{CutoverStatus, JobStatus, JobStatusExtension};
+use control::state::{CutoverStep, with_failback_remedy};
+use control::status::{CutoverStatus, JobStatus, JobStatusExtension};
 use proto::v1::CutOverRequest;
 use tokio::time::sleep;
 
@@ -395,7 +396,7 @@ fn render_status(status: &JobStatus, group: Option<&str>) -> String {
             .map(|it| format!("next: {it}")),
     );
     let is_settled = status.stalled.is_none() && status.cutover.iter().any(|it| it.step.is_over());
-    if status.phase == common::state::Phase::CutOver && is_settled {
+    if status.phase == control::state::Phase::CutOver && is_settled {
         let back = match status.authority {
             Some(Side::Target) => "reverse",
             _ => "cutover",

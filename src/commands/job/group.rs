@@ -3,7 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use common::base::error_code::Code;
-use common::status::{API_VERSION, failure_to_json};
+use common::base::failure_json::API_VERSION;
+use common::base::failure_json::failure_to_json;
 use serde_json::json;
 
 use crate::cli::{GlobalArgs, OutputFormat};

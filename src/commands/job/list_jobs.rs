@@ -1,6 +1,6 @@
 //! `sterna jobs`: lists all jobs of the cluster, newest last. A group takes one line.
 
-use common::status::QueueStatus;
+use control::status::QueueStatus;
 use serde_json::Value;
 
 use crate::cli::{GlobalArgs, OutputFormat};

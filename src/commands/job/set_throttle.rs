@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use common::base::error_code::{Code, Failure};
+use common::base::failure_json::API_VERSION;
 use common::spec::job::JobSpec;
 use common::spec::job_file::{
     flatten_tree, merge_tree, read_throttle, remove_key, throttle_to_tree, unknown_throttle_keys,
 };
-use common::status::API_VERSION;
 
 use crate::cli::{GlobalArgs, OutputFormat, SetArgs};
 use crate::cluster_client::ClusterClient;

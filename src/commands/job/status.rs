@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use common::base::count_formatting::format_seconds;
 use common::plan::split_and_loss_summary::SplitSummary;
-use common::state::{Intent, Phase, TableState};
-use common::status::{JobStatus, JobStatusExtension};
+use control::state::{Intent, Phase, TableState};
+use control::status::{JobStatus, JobStatusExtension};
 
 use crate::cli::{GlobalArgs, OutputFormat, StatusArgs};
 use crate::cluster_client::{ClusterClient, poll_interval};

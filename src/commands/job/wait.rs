@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use common::base::error_code::{Code, Failure};
 use common::cutover::Side;
-use common::state::Phase;
-use common::status::{JobStatus, JobStatusExtension, QueueStatus};
+use control::state::Phase;
+use control::status::{JobStatus, JobStatusExtension, QueueStatus};
 use tokio::time::{Instant, sleep_until};
 
 use crate::cli::{GlobalArgs, OutputFormat, WaitArgs};

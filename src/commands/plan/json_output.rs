@@ -1,11 +1,11 @@
 //! JSON output of `sterna plan`. Within one `api_version`, keys may be added but are never removed.
 
+use common::base::failure_json::API_VERSION;
 use common::plan::data_loss::ColumnVerdict;
 use common::plan::split_and_loss_summary::SplitSummary;
 use common::plan::{Plan, TablePlan};
 use common::schema::EndpointFacts;
 use common::spec::job::{Endpoint, JobSpec};
-use common::status::API_VERSION;
 use serde_json::{Value, json};
 
 use super::capability_output::shown_capabilities;
@@ -52,7 +52,8 @@ pub fn render_json(outcome: &PlanReport, spec: &JobSpec) -> Value {
     });
     if let Some(failure) = outcome.combined_failure() {
         let exit = failure.code.exit();
-        value["error"] = common::status::failure_to_json(&failure, exit)["error"].take();
+        value["error"] =
+            common::base::failure_json::failure_to_json(&failure, exit)["error"].take();
         value["exit_code"] = exit.into();
     }
     value

@@ -9,12 +9,12 @@ mod scope_output;
 mod text_output;
 
 use common::base::error_code::Failure;
+use common::base::failure_json::API_VERSION;
 use common::plan::objects::omission_script::OmissionScript;
 use common::plan::preflight_result::CheckOutcome;
 use common::spec::group::GroupKind;
 use common::spec::group::expansion::MemberJob;
 use common::spec::job::JobSpec;
-use common::status::API_VERSION;
 use connector_base::shared::connection::secrets::Secrets;
 use serde_json::json;
 use worker::preflight::{self, plan_preview};

@@ -6,11 +6,12 @@ mod owner;
 use std::collections::BTreeSet;
 
 use common::base::error_code::{Code, Failure};
+use common::base::failure_json::API_VERSION;
 use common::protocol::table_sync::{SyncOutcome, SyncRequest};
 use common::spec::job::{JobPurpose, JobSpec, JobSpecExtension, SecretRef, TargetMode};
-use common::status::{API_VERSION, JobStatus};
 use common::verify::{DifferenceKind, RepairOptions, SchemaDifference, TableVerdict};
 use connector_base::shared::connection::secrets::Secrets;
+use control::status::JobStatus;
 
 use self::owner::Owner;
 use crate::cli::{GlobalArgs, OutputFormat, RepairArgs};

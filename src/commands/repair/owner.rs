@@ -9,9 +9,9 @@ use std::time::Duration;
 use common::base::error_code::{Code, Failure};
 use common::protocol::table_sync::{SyncOutcome, SyncRequest};
 use common::spec::job::JobSpec;
-use common::state::{Phase, RepairOwner};
 use common::verify::RepairOptions;
 use connector_base::shared::connection::secrets::Secrets;
+use control::state::{Phase, RepairOwner};
 use tokio::time::sleep;
 
 use crate::cli::{GlobalArgs, RepairArgs};

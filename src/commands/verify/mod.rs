@@ -8,10 +8,10 @@ pub(super) mod resync_dry_run;
 use common::base::error_code::{Code, Failure};
 use common::schema::inventory::Inventory;
 use common::spec::job::{JobPurpose, JobSpec, JobSpecExtension};
-use common::status::JobStatus;
-use common::status::verification_job::to_verify_spec;
 use common::verify::VerifyOptions;
 use connector_base::shared::connection::secrets::Secrets;
+use control::status::JobStatus;
+use control::status::verification_job::to_verify_spec;
 
 use crate::cli::{GlobalArgs, OutputFormat, TargetModeArg, VerifyArgs};
 use crate::commands::job::group::{for_each_member, member_path};

@@ -6,8 +6,8 @@ use std::time::Duration;
 use common::base::error_code::{Code, Failure};
 use common::cutover::reverse_replication_plan;
 use common::spec::job::{JobPurpose, JobSpec, JobSpecExtension};
-use common::status::JobStatus;
-use common::status::verification_job::{
+use control::status::JobStatus;
+use control::status::verification_job::{
     derive_verify_spec, last_number, reverse_job_name, verify_job_name,
 };
 use tokio::time::{Instant, sleep};
@@ -132,8 +132,10 @@ async fn submit_derived(
             job_builder::apply_options(&args.job, &mut spec);
             let derived = derive_verify_spec(&job, &stream, spec, verify_options(args))?;
             validate_spec(&derived)?;
-            let mut extension = JobSpecExtension::default();
-            extension.group = client.spec_extension(&stream.job).await?.group;
+            let extension = JobSpecExtension {
+                group: client.spec_extension(&stream.job).await?.group,
+                ..JobSpecExtension::default()
+            };
             submit_or_attach(client, &job.job, derived, &extension, progress).await?
         }
     };

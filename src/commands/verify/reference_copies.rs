@@ -2,8 +2,8 @@
 //! them, so the verifications of the other members omit their copies.
 
 use common::spec::job::{Endpoint, JobSpec, exact_pattern};
-use common::status::JobStatus;
-use common::status::verification_job::{reverse_job_name, to_verify_spec};
+use control::status::JobStatus;
+use control::status::verification_job::{reverse_job_name, to_verify_spec};
 
 use super::verify_options;
 use crate::cli::VerifyArgs;

@@ -4,10 +4,11 @@
 use std::time::Duration;
 
 use common::base::error_code::{Code, Failure};
+use common::base::failure_json::API_VERSION;
 use common::cutover::reverse_replication_plan;
 use common::spec::job::{JobSpec, JobSpecExtension, TargetMode};
-use common::status::{API_VERSION, JobStatus};
 use common::verify::VerifyOptions;
+use control::status::JobStatus;
 use serde_json::json;
 
 use super::{on_cluster, to_verify_spec};
@@ -31,10 +32,12 @@ pub async fn run_on_cluster(
     mut signals: Signals,
 ) -> Result<u8> {
     let (spec, preview) = client.resync_preview(job).await?;
-    let mut extension = JobSpecExtension::default();
-    extension.overrides = args.rewrite.overrides(args.trust_source);
-    extension.preview = Some(preview);
-    extension.group = client.spec_extension(job).await?.group;
+    let extension = JobSpecExtension {
+        overrides: args.rewrite.overrides(args.trust_source),
+        preview: Some(preview),
+        group: client.spec_extension(job).await?.group,
+        ..JobSpecExtension::default()
+    };
     let mut progress = ProgressDisplay::new(ProgressMode::Auto, global);
     let spec =
         on_cluster::submit_or_attach(client, job, comparison_spec(spec), &extension, &progress)

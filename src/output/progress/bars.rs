@@ -4,13 +4,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use common::state::Phase;
-use common::status::{JobStatus, StepProgress, TableStatus};
+use control::state::Phase;
+use control::status::{JobStatus, StepProgress, TableStatus};
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 
 use crate::cli::GlobalArgs;
 use crate::output::{self, cluster_address_in_hints};
-use common::status::progress::{RateMeter, format_eta, is_copied, table_progress, total_progress};
+use control::status::progress::{RateMeter, format_eta, is_copied, table_progress, total_progress};
 
 /// Maximum number of table bars, so that all bars fit on one screen.
 const TABLE_BARS_MAX: usize = 12;

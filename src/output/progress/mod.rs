@@ -8,10 +8,10 @@ use std::collections::BTreeSet;
 use std::io::{IsTerminal, Write as _};
 use std::time::Duration;
 
-use common::state::Phase;
-use common::status::progress::{RateMeter, format_eta, is_copied, mean_row_bytes, total_progress};
-use common::status::{FollowStage, JobStatus, StepProgress};
 use common::throttle::Kind;
+use control::state::Phase;
+use control::status::progress::{RateMeter, format_eta, is_copied, mean_row_bytes, total_progress};
+use control::status::{FollowStage, JobStatus, StepProgress};
 use tokio::time::Instant;
 use worker::preflight::hazard_notes::is_hazard;
 
@@ -306,7 +306,7 @@ fn json_line(status: &JobStatus, steps: &[StepProgress], meter: &RateMeter) -> s
     let eta = estimate_remaining(status, meter, share.remaining()).filter(|_| !share.finished);
     let eta = eta.map(|(low, high)| [low.as_secs_f64(), high.as_secs_f64()]);
     serde_json::json!({
-        "api_version": common::status::API_VERSION,
+        "api_version": common::base::failure_json::API_VERSION,
         "job": status.job,
         "phase": status.phase,
         "percent": percent,

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use common::status::StepProgress;
-use common::status::progress::format_eta;
+use control::status::StepProgress;
+use control::status::progress::format_eta;
 
 /// Maximum number of running tasks that `sterna status` lists for a step.
 const LISTED_MAX: usize = 5;

@@ -1,7 +1,7 @@
 //! JSON report of `sterna verify`. Within one `api_version`, fields may be added but are never
 //! changed or removed.
 
-use common::status::API_VERSION;
+use common::base::failure_json::API_VERSION;
 use common::verify::RowDifference;
 use serde_json::{Value, json as object};
 
@@ -13,7 +13,7 @@ pub fn render_json(report: &VerifyReport<'_>) -> Value {
     let (at_source, at_target) = report.row_counts();
     let failure = report.failure();
     let error = failure.map(|failure| {
-        common::status::failure_to_json(&failure, report.exit_code())["error"].clone()
+        common::base::failure_json::failure_to_json(&failure, report.exit_code())["error"].clone()
     });
     let listed = report
         .differences()

@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use common::base::error_code::{Code, Failure};
 use common::schema::inventory::Inventory;
-use common::status::{DifferingRangeStatus, JobStatus, VerifyStatus};
 use common::verify::SchemaDifference;
 use common::verify::{DifferenceCounts, RowDifference};
+use control::status::{DifferingRangeStatus, JobStatus, VerifyStatus};
 
 pub use self::html_page::render_html;
 pub use self::json::render_json;
@@ -261,11 +261,11 @@ pub fn total_counts(verify: &VerifyStatus) -> DifferenceCounts {
 mod tests {
     use common::base::id::{JobId, Millis};
     use common::row::digest::Digest;
-    use common::state::{CopyConsistency, Intent, Phase};
-    use common::status::{PartitionCounts, TableStatus, TaskCounts};
     use common::verify::{
         ColumnDifference, DifferenceKind, SchemaDifference, TableRange, TableVerdict,
     };
+    use control::state::{CopyConsistency, Intent, Phase};
+    use control::status::{PartitionCounts, TableStatus, TaskCounts};
 
     use super::*;
 
@@ -352,7 +352,7 @@ mod tests {
             indexed: false,
             verified: false,
             written_since: false,
-            proof: common::status::VerificationBasis::None,
+            proof: control::status::VerificationBasis::None,
             gone: false,
             goes: false,
             digest: String::new(),

@@ -1,8 +1,8 @@
 //! Progress of a verification or repair: rows and key ranges compared, and differences found so
 //! far.
 
-use common::state::Phase;
-use common::status::{JobStatus, VerifyStatus};
+use control::state::Phase;
+use control::status::{JobStatus, VerifyStatus};
 
 use super::total_counts;
 use crate::output;

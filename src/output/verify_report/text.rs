@@ -1,7 +1,7 @@
 //! Text report of `sterna verify`, and the verification section of `sterna status`.
 
-use common::status::{JobStatus, VerifyStatus};
 use common::verify::{DifferenceKind, RowDifference};
+use control::status::{JobStatus, VerifyStatus};
 
 use super::{VerifyReport, total_counts};
 use crate::output::html::is_invisible;

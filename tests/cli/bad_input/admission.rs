@@ -3,7 +3,7 @@
 use common::base::error_code::Code;
 use common::base::id::{JobId, JobUid};
 use common::spec::job::{Endpoint, JobSpec};
-use common::state::Command;
+use control::state::Command;
 use proto::v1::SubmitJobRequest;
 use proto::v1::admin_client::AdminClient;
 use serde_json::{Value, json};

@@ -9,8 +9,8 @@ use std::time::Instant;
 use common::base::id::{JobUid, Millis};
 use common::spec::job::JobSpec;
 use common::spec::job_file::{self, FileProblem};
-use common::state::{Command, Entry, State};
-use common::status::{SpecStatus, jobs_status};
+use control::state::{Command, Entry, State};
+use control::status::{SpecStatus, jobs_status};
 use test_support::processes::sterna_command::{Sterna, TestDir};
 
 use super::fuzz::{for_each_seed, mutate};

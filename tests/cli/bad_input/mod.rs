@@ -12,7 +12,7 @@ mod user_errors;
 
 use common::base::id::Millis;
 use common::spec::job::JobSpec;
-use common::state::Command;
+use control::state::Command;
 use coordinator::raft::{Consensus, IoHooks, RaftConfig};
 use test_support::data::dataset::sqlite_exec;
 use test_support::processes::cluster::Cluster;

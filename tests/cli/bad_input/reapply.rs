@@ -3,7 +3,7 @@
 use common::base::id::{JobId, JobUid};
 use common::base::limits::ENDED_JOBS_MAX;
 use common::spec::job::JobSpec;
-use common::state::{Command, Intent};
+use control::state::{Command, Intent};
 use test_support::wait::{secs, until};
 
 use super::ShopCluster;

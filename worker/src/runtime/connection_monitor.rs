@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use common::base::error_code::{ErrorClass, Failure};
 use common::base::id::JobId;
+use common::engine::server_url::server_address;
 use common::protocol::server_capacity::ServerCapacity;
 use common::spec::job::Endpoint;
-use common::throttle::{ConnectionDirective, ConnectionReport, MonitoredSide, server_address};
+use common::throttle::{ConnectionDirective, ConnectionReport, MonitoredSide};
 use connector_base::shared::connection::secrets::Secrets;
 use connector_base::shared::connection::{connection_limit, pool};
 use tokio::sync::{Notify, Semaphore, watch};

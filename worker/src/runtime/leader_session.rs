@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use common::base::fault_injection::Fault;
 use common::base::limits;
+use common::protocol::messages::WorkerHello;
 use common::protocol::messages::{Directives, WorkerReport};
 use common::protocol::session_extension::{DirectivesExtension, ReportExtension};
-use common::state::WorkerHello;
 use common::throttle::ThrottleReport;
 use connector_base::shared::commit_and_stop_signals::UnitStopReason;
 use connector_base::shared::connection::{connection_limit, own_statement_counts};
@@ -383,17 +383,17 @@ impl LeaderSession {
     }
 
     fn report_extension(&self) -> ReportExtension {
-        let mut extension = ReportExtension::default();
-        extension.supports_groups = true;
-        extension.retained_logs = self.parts.shared.retained_logs.sizes();
-        extension.server_capacities = self.parts.shared.connection_monitor.capacities();
-        extension.table_counts = self.parts.runner.table_counts();
-        extension.downtimes = self.parts.shared.downtimes.by_job();
-        extension.policy_error = self.parts.shared.policy.load_error();
-        extension.refused_jobs = self.parts.shared.policy.refused_jobs();
-        extension.index_builds = self.parts.runner.index_builds();
-        extension.shard_warnings = self.parts.runner.shard_warnings();
-        extension
+        ReportExtension {
+            supports_groups: true,
+            retained_logs: self.parts.shared.retained_logs.sizes(),
+            server_capacities: self.parts.shared.connection_monitor.capacities(),
+            table_counts: self.parts.runner.table_counts(),
+            downtimes: self.parts.shared.downtimes.by_job(),
+            policy_error: self.parts.shared.policy.load_error(),
+            refused_jobs: self.parts.shared.policy.refused_jobs(),
+            index_builds: self.parts.runner.index_builds(),
+            shard_warnings: self.parts.runner.shard_warnings(),
+        }
     }
 
     fn publish_stats(&self, leader: Option<&str>) {

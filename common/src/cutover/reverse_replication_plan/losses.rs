@@ -107,13 +107,13 @@ fn may_round_values(table: &TablePlan) -> bool {
 
 /// Returns whether the former source may store a value otherwise than it was written: rounded, or
 /// with the members of a set in another order.
-pub(crate) fn may_change_values(table: &TablePlan) -> bool {
+pub fn may_change_values(table: &TablePlan) -> bool {
     let is_set = |column: &Column| matches!(column.canonical, CanonicalType::Set { .. });
     mapped_columns(table).any(|it| it.is_rounded() || (is_set(it.target) && !is_set(it.row)))
 }
 
 /// Returns whether the table can have values whose rounding the job does not accept.
-pub(crate) fn needs_rounding(table: &TablePlan) -> bool {
+pub fn needs_rounding(table: &TablePlan) -> bool {
     mapped_columns(table).any(|column| column.needs_rounding())
 }
 

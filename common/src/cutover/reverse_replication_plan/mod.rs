@@ -7,7 +7,7 @@ mod losses;
 use std::collections::BTreeSet;
 
 pub use self::losses::{check_reverse_plan, rounded_in_reverse};
-pub(crate) use self::losses::{may_change_values, needs_rounding};
+pub use self::losses::{may_change_values, needs_rounding};
 use super::{CutoverOptions, ReverseReplication, Side};
 use crate::base::error_code::{Code, Failure};
 use crate::base::id::{JobId, TableNo};
@@ -276,7 +276,7 @@ pub fn replication_job_spec(
 }
 
 /// Lets `stream`, which replicates a fixed list of tables for job `main`, apply schema changes.
-pub(crate) fn replicate_ddl(stream: &mut JobSpec, main: &JobSpec) {
+pub fn replicate_ddl(stream: &mut JobSpec, main: &JobSpec) {
     stream.include.clone_from(&main.include);
     stream.exclude.clone_from(&main.exclude);
     if stream.reverse.iter().any(|it| it.feeds.is_source()) {

@@ -21,7 +21,6 @@ pub const REMAINING_DIFFERENCES: &str = "accents, trailing spaces and the case o
 
 /// A column that ignores case on the source, but not on the target.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct LostColumn {
     /// The name after rules.
     pub column: String,

@@ -52,13 +52,13 @@ impl Plan {
     }
 
     /// Lists items that were counted as migrated, and adds their notes.
-    pub(crate) fn withdraw_items(&mut self, items: impl IntoIterator<Item = Item>) {
+    pub fn withdraw_items(&mut self, items: impl IntoIterator<Item = Item>) {
         self.strategy.inventory.withdraw(items);
         self.strategy.inventory.render_notes(&mut self.notes);
     }
 
     /// Updates the inventory for the tables that the reload `added` has added to the job `spec`.
-    pub(crate) fn include_items_of(&mut self, added: &Plan, spec: &JobSpec) {
+    pub fn include_items_of(&mut self, added: &Plan, spec: &JobSpec) {
         let tables = BTreeSet::from_iter(added.tables.iter().map(|it| it.source.full_name()));
         let is_part = |item: &Item| item.parent.as_ref().is_some_and(|it| tables.contains(it));
         let theirs = &added.strategy.inventory;

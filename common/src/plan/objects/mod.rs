@@ -200,7 +200,7 @@ fn key(object: &SchemaObject) -> (&str, &str) {
 }
 
 /// Updates the states of the plan's objects. The last status of an object counts.
-pub(crate) fn record_states(plan: &mut Plan, statuses: Vec<ObjectStatus>) {
+pub fn record_states(plan: &mut Plan, statuses: Vec<ObjectStatus>) {
     let by_key = BTreeMap::from_iter(
         statuses
             .iter()
@@ -214,7 +214,7 @@ pub(crate) fn record_states(plan: &mut Plan, statuses: Vec<ObjectStatus>) {
 }
 
 /// Returns whether the job has objects that it may be able to create, or has yet to report.
-pub(crate) fn has_pending_objects(plan: &Plan) -> bool {
+pub fn has_pending_objects(plan: &Plan) -> bool {
     let is_pending = |object: &PortedObject| {
         object.state != PortState::Omitted
             || unsupported_kind_reason(plan, &object.source).is_none()

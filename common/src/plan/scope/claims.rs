@@ -59,7 +59,7 @@ impl Plan {
     }
 
     /// Fails if this plan's tables cannot be added to the append with the plan `parent`.
-    pub(crate) fn check_added_claims(&self, spec: &JobSpec, parent: &Plan) -> Result<(), Failure> {
+    pub fn check_added_claims(&self, spec: &JobSpec, parent: &Plan) -> Result<(), Failure> {
         let needs_filter = parent.identifies_copied_rows(spec);
         for table in &self.tables {
             let name = table.source.full_name();
@@ -85,7 +85,7 @@ impl Plan {
     }
 
     /// Gives a verification the scope of the migration that wrote its target.
-    pub(crate) fn inherit_scope(&mut self, spec: &JobSpec, migration: &Plan) {
+    pub fn inherit_scope(&mut self, spec: &JobSpec, migration: &Plan) {
         let migrated = migration
             .tables
             .iter()
@@ -114,7 +114,7 @@ impl Plan {
     }
 
     /// Adds a note for each filtered table in which CDC treats every target row as the job's.
-    pub(crate) fn note_exclusive_tables(&mut self, spec: &JobSpec) {
+    pub fn note_exclusive_tables(&mut self, spec: &JobSpec) {
         let filtered = self.tables.iter().filter(|table| table.has_filter());
         let exclusive = filtered.filter(|table| {
             let scope = self.scope(spec, table);
@@ -127,7 +127,7 @@ impl Plan {
     }
 
     /// Lists and notes the tables in which a comparison cannot recognize extra rows.
-    pub(crate) fn note_unknown_ownership(&mut self, spec: &JobSpec) {
+    pub fn note_unknown_ownership(&mut self, spec: &JobSpec) {
         let unknown = self
             .tables
             .iter()

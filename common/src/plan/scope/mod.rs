@@ -32,7 +32,6 @@ use crate::transform::expression::Expression;
 
 /// The rows and columns of one table that a job owns.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct TableScope {
     pub source: RowScope,
     pub target: RowScope,
@@ -44,7 +43,6 @@ pub struct TableScope {
 
 /// The rows that a job owns on one side.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum RowScope {
     #[default]
     All,

@@ -330,7 +330,7 @@ impl Plan {
     }
 
     /// Returns the number of shards among which a split divides the source's rows of `table`, or 1.
-    pub(crate) fn shards_of(&self, spec: &JobSpec, table: &TablePlan) -> u64 {
+    pub fn shards_of(&self, spec: &JobSpec, table: &TablePlan) -> u64 {
         let filter = table.rule.as_ref().and_then(|rule| rule.filter.as_deref());
         let is_split = spec.fills_shard()
             && spec.reverse.is_none()
@@ -373,7 +373,7 @@ impl Plan {
 
     /// Returns whether the rules of `new` differ only in the shard map's patterns, and these assign
     /// the planned tables as before.
-    pub(crate) fn keeps_shards(&self, old: &JobSpec, new: &JobSpec) -> bool {
+    pub fn keeps_shards(&self, old: &JobSpec, new: &JobSpec) -> bool {
         let placement = |spec: &JobSpec| {
             let member = spec.shard_member().ok()?.or_else(|| spec.merge_member())?;
             let map = member.shard_map()?;

@@ -11,7 +11,6 @@ use crate::schema::CanonicalType as T;
 
 /// A conversion that a cast requests with `using`. The same clause selects its inverse.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum CastClause {
     /// Values without a time zone are local times of this zone.
     TimeZone(Zone),
@@ -31,7 +30,6 @@ impl CastClause {
 /// The conversion of a column's values.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum Converter {
     TimeZone(ZoneShift),
     /// A single-precision number to its shortest decimal form, as the given type.

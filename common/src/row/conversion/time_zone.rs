@@ -125,7 +125,7 @@ pub struct ZoneShift {
     pub(crate) writes_local: bool,
     /// The conversion of the shifted value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) then: Option<Conversion>,
+    pub then: Option<Conversion>,
 }
 
 impl ZoneShift {

@@ -16,7 +16,6 @@ pub use self::objects::{are_same_objects, is_same_object};
 /// The value that an added column has in the rows that existed before it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum Backfill {
     Null,
     /// One cell, in the form in which the table's change stream delivers it.
@@ -28,7 +27,6 @@ pub enum Backfill {
 /// Where a column of the newer definition comes from.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum ColumnOrigin {
     /// The column of the older definition with this name.
     Kept(String),
@@ -41,7 +39,6 @@ pub type ColumnOrigins = BTreeMap<String, ColumnOrigin>;
 /// One change of a table. Dropped items have their old names, and all others their new names.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum TableChange {
     /// The table has another name or schema.
     RenameTable,
@@ -156,7 +153,6 @@ impl TableChange {
 
 /// What a copy of the table needs after a change, in ascending order of cost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum ChangeAction {
     /// Replication needs no statement. New indexes and foreign keys wait for the end of the job.
     Ignore,
@@ -168,7 +164,6 @@ pub enum ChangeAction {
 /// All changes between two definitions. An index or constraint that only follows a renamed column
 /// is unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct TableDifference {
     pub changes: Vec<TableChange>,
 }

@@ -22,7 +22,6 @@ pub type SchemaHistory = BTreeMap<TableNo, TableHistory>;
 /// The history of one table up to its planned definition. Only the source's connector writes it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct TableHistory {
     /// The planned definition includes every schema change up to this position.
     pub traced_to: LogOrder,
@@ -40,7 +39,6 @@ pub struct TableHistory {
 
 /// The name and the columns that a table had in a part of the change log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Layout {
     /// No row after this position has the layout.
     pub until: LogOrder,
@@ -60,7 +58,6 @@ impl Layout {
 
 /// A renamed value of a column's enum type, or of the element type of its arrays.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct RenamedLabel {
     /// The column's name in the older definition.
     pub column: String,
@@ -78,7 +75,6 @@ impl RenamedLabel {
 /// What happened to one table between its planned and its current definition.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct TableTrace {
     /// The current definition as inspected, under its current name; `None` if the table was dropped.
     pub definition: Option<TableSchema>,
@@ -127,7 +123,6 @@ impl TableTrace {
 /// it can be stored and applied later.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct SchemaTrace {
     /// The tables that may differ from their plans, or whose rows changed without being logged.
     pub changed: BTreeMap<TableNo, TableTrace>,

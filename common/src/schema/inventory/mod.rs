@@ -22,7 +22,6 @@ pub(crate) const REVIEW_ADVICE: &str = "`sterna plan` lists all omissions with t
 
 /// One thing that the source holds, and what a job does with it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Item {
     /// The kind in lower case, as in [`super::SchemaObject::kind`], such as `table` or `policy`.
     pub kind: String,
@@ -44,7 +43,6 @@ pub struct Item {
 /// What a job does with an item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "disposition")]
-#[non_exhaustive]
 pub enum Disposition {
     Migrated,
     /// The user's options leave out the item, or the table that it belongs to.
@@ -58,7 +56,6 @@ pub enum Disposition {
 /// Why an item is omitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum Reason {
     /// Sterna does not migrate such items.
     Unsupported,
@@ -86,7 +83,6 @@ pub enum Reason {
 /// What the target lacks because of an omission, from the most to the least severe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum Consequence {
     /// Rows that the source stores, and that cannot be computed from migrated rows.
     Rows,
@@ -167,7 +163,7 @@ impl Item {
     }
 
     /// Creates the item for an object that an exclude pattern matches.
-    pub(crate) fn excluded_object(object: &SchemaObject) -> Item {
+    pub fn excluded_object(object: &SchemaObject) -> Item {
         Item::excluded(object.owner_kind(), &object.name)
             .with_note(format!("{} is excluded", object.title()))
     }
@@ -218,7 +214,6 @@ impl Item {
 /// What a job does with the contents of its source.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Inventory {
     /// The number of migrated items of each kind.
     pub migrated: BTreeMap<String, u64>,

@@ -7,7 +7,6 @@ use super::Item;
 /// The items that are left out, and the notes for the user. It dereferences to the notes, to which
 /// remarks about migrated items are pushed directly.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Notes {
     pub texts: Vec<String>,
     pub items: Vec<Item>,

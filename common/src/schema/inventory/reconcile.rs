@@ -13,7 +13,6 @@ use crate::spec::job::JobSpec;
 
 /// One thing that a source's catalogs list.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum CatalogEntry {
     /// A table or object, which is migrated if inspection has one of this kind and name.
     Object {
@@ -74,7 +73,6 @@ impl CatalogEntry {
 
 /// The account of a source's catalog entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Reconciliation {
     pub inventory: Inventory,
     /// The entries that inspection has neither read nor explained. They are omitted, unless they

@@ -64,7 +64,7 @@ pub fn unrelated_entry(database: &str) -> String {
 }
 
 /// Removes the results of [`unrelated_entry`] from a list of tables, and returns their exclude patterns.
-pub(crate) fn take_unrelated(entries: &mut Vec<String>) -> Vec<String> {
+pub fn take_unrelated(entries: &mut Vec<String>) -> Vec<String> {
     let names = entries
         .iter()
         .filter_map(|it| it.strip_prefix(ENTRY_PREFIX));

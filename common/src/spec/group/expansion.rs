@@ -11,7 +11,6 @@ pub type MemberJob = (JobSpec, JobSpecExtension);
 /// The keys that turn a job into a group. That job is the *template* of the members: it has the
 /// group's name, the shared options, and the endpoint of the first shard or source.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct GroupSpec {
     pub kind: GroupKind,
     /// The name and endpoint of each shard or merged source.

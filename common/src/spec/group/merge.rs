@@ -51,7 +51,7 @@ impl JobSpec {
     }
 
     /// Returns the job's place in its merge.
-    pub(crate) fn merge_member(&self) -> Option<GroupMember> {
+    pub fn merge_member(&self) -> Option<GroupMember> {
         let rule = self.rules.first().filter(|_| self.is_merged())?;
         serde_json::from_str(rule.filter.as_deref()?).ok()
     }

@@ -13,7 +13,6 @@ use serde::{Deserialize, Serialize};
 
 /// A job's place in its group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct GroupMember {
     /// The name of the group.
     pub name: String,
@@ -30,7 +29,6 @@ const MANY_DATABASES_MIN: usize = 5;
 /// The purpose of a group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum GroupKind {
     /// Moves the databases of a server.
     Server(DatabaseSelection),
@@ -43,7 +41,6 @@ pub enum GroupKind {
 /// The databases of a server that a group moves.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct DatabaseSelection {
     /// Glob patterns. An empty list includes all databases.
     pub include: Vec<String>,
@@ -55,7 +52,6 @@ pub struct DatabaseSelection {
 /// The assignment of rows to shards.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct ShardMap {
     /// `None` for merged sources that are not shards.
     pub method: Option<ShardMethod>,
@@ -78,7 +74,6 @@ pub struct ShardMap {
 /// The function that maps a shard key to a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum ShardMethod {
     Hash,
     Modulo,
@@ -89,7 +84,6 @@ pub enum ShardMethod {
 /// The key values of one shard of a range or list map.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct ShardBounds {
     /// The inclusive lower bound.
     pub from: Option<ShardValue>,
@@ -105,7 +99,6 @@ pub struct ShardBounds {
 /// A value of a shard key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(untagged)]
-#[non_exhaustive]
 pub enum ShardValue {
     Integer(i64),
     Text(String),

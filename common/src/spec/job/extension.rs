@@ -13,7 +13,6 @@ use crate::spec::group::GroupMember;
 /// Further options of a job. The default is not serialized.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct JobSpecExtension {
     #[serde(skip_serializing_if = "RewriteOverrides::is_default")]
     pub overrides: RewriteOverrides,
@@ -52,7 +51,6 @@ pub struct JobSpecExtension {
 /// The safeguards that the user has disabled for one resync, adoption or repair.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct RewriteOverrides {
     #[serde(skip_serializing_if = "Not::not")]
     pub allow_mass_delete: bool,
@@ -65,7 +63,6 @@ pub struct RewriteOverrides {
 /// The operation whose checks a dry run performs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum RewritePreview {
     Adoption,
     Resync(Box<SourceOrigin>),
@@ -82,7 +79,7 @@ impl RewriteOverrides {
         *self == RewriteOverrides::default()
     }
 
-    pub(crate) fn merge(&mut self, other: RewriteOverrides) {
+    pub fn merge(&mut self, other: RewriteOverrides) {
         self.allow_mass_delete |= other.allow_mass_delete;
         self.no_save_rows |= other.no_save_rows;
         self.trust_source |= other.trust_source;

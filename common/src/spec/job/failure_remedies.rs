@@ -27,7 +27,7 @@ impl JobSpec {
     }
 
     /// The action that reloads the tables matching `patterns`.
-    pub(crate) fn reload_pattern_action(&self, patterns: &str) -> Action {
+    pub fn reload_pattern_action(&self, patterns: &str) -> Action {
         Action::Reload {
             job: self.name.clone(),
             tables: shell_quoted(patterns),
@@ -97,7 +97,7 @@ impl JobSpec {
     }
 
     /// Like [`JobSpec::advised`], for a caller that knows from the plan whether the job can resync.
-    pub(crate) fn advised_for_plan(&self, mut failure: Failure, can_resync: bool) -> Failure {
+    pub fn advised_for_plan(&self, mut failure: Failure, can_resync: bool) -> Failure {
         if self.is_source_backup_missing(&failure) {
             let restart =
                 Remedy::from(Action::Recreate).effect("restarts from a backup that still exists");

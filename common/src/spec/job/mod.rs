@@ -661,6 +661,23 @@ pub struct SpecProblem {
     pub message: String,
 }
 
+impl JobSpec {
+    /// Swaps source and target, together with their schema map, connection limits and throttling
+    /// settings. The table selection is unchanged.
+    pub fn exchange_ends(&mut self) {
+        std::mem::swap(&mut self.source, &mut self.target);
+        for (from, to) in &mut self.schema_map {
+            std::mem::swap(from, to);
+        }
+        let limits = &mut self.parallel;
+        std::mem::swap(
+            &mut limits.max_source_connections,
+            &mut limits.max_target_connections,
+        );
+        self.throttle.exchange();
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -23,7 +23,7 @@ pub struct OptionChange {
 
 impl OptionChange {
     /// Returns whether only the leader uses the option, so that a change need not interrupt work.
-    pub(crate) fn is_leader_only(&self) -> bool {
+    pub fn is_leader_only(&self) -> bool {
         [
             THROTTLE_KEY,
             "stall_after",

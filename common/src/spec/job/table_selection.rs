@@ -151,7 +151,7 @@ impl JobSpec {
     }
 
     /// Like [`JobSpec::chooses`], but compiles the patterns once for many names.
-    pub(crate) fn chooser(&self) -> impl Fn(&str) -> bool {
+    pub fn chooser(&self) -> impl Fn(&str) -> bool {
         let filter = self.table_filter();
         move |table: &str| filter.selects(table)
     }

@@ -55,7 +55,7 @@ impl JobSpec {
     }
 
     /// Every pattern of the job, with the path of its key in a job file.
-    pub(crate) fn patterns(&self) -> Vec<(&'static str, &String)> {
+    pub fn patterns(&self) -> Vec<(&'static str, &String)> {
         let mut all = Vec::new();
         all.extend(self.exclude.iter().map(|text| ("tables.exclude", text)));
         all.extend(self.accept.iter().map(|one| ("accept", &one.column)));

@@ -1,7 +1,7 @@
 //! The cluster page: Raft members, workers and in-doubt transactions.
 
 use common::base::count_formatting::{format_bytes, format_count, format_seconds};
-use common::status::{PeerListEntry, TransactionListEntry, WorkerStatus};
+use control::status::{PeerListEntry, TransactionListEntry, WorkerStatus};
 use maud::{Markup, html};
 
 use super::widgets::{ActionButton, Tone, Viewer, badge, path_segment, table, time, word};

@@ -3,8 +3,8 @@
 use common::base::count_formatting::{format_seconds, plural};
 use common::cutover::Side;
 use common::plan::preflight_result::{Check, CheckOutcome, CheckScope};
-use common::state::{CutoverStep, Phase};
-use common::status::{CutoverStatus, JobStatus};
+use control::state::{CutoverStep, Phase};
+use control::status::{CutoverStatus, JobStatus};
 use maud::{Markup, html};
 
 use super::job::{

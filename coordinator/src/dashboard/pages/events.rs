@@ -1,7 +1,7 @@
 //! The list of events.
 
 use common::base::id::Millis;
-use common::status::{event_details, event_unit};
+use control::status::{event_details, event_unit};
 use maud::{Markup, html};
 use serde_json::Value;
 

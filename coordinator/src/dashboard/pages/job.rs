@@ -7,9 +7,9 @@ use common::base::count_formatting::{
 };
 use common::cdc::FollowMode;
 use common::cutover::Side;
-use common::state::{Intent, Phase};
-use common::status::progress::format_eta;
-use common::status::{JobStatus, StepProgress};
+use control::state::{Intent, Phase};
+use control::status::progress::format_eta;
+use control::status::{JobStatus, StepProgress};
 use maud::{Markup, html};
 
 use super::widgets::{

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use common::state::Phase;
+use control::state::Phase;
 use maud::{Markup, html};
 
 use super::cluster::policy_alerts;

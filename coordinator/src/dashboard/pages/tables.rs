@@ -1,7 +1,7 @@
 //! A job's table list and its map of partitions.
 
 use common::base::count_formatting::{format_bytes, format_count, plural};
-use common::status::TableStateStatus;
+use control::status::TableStateStatus;
 use maud::{Markup, html};
 
 use super::widgets::{ActionButton, Tone, Viewer, badge, pager, progress_bar, table, word};

@@ -10,7 +10,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use common::base::fault_injection::Fault;
 use common::base::limits::SNAPSHOT_CHUNK_BYTES;
-use common::state::{Entry, Rejected, State};
+use control::state::{Entry, Rejected, State};
 use openraft::storage::RaftStateMachine;
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use redb::{ReadableTable, TableDefinition};
@@ -287,7 +287,10 @@ fn apply_proposal(state: &mut State, proposal: Proposal) -> CommandResults {
     }
     match commands {
         Some(commands) => state.apply_entry(Entry { at, commands }),
-        None => state.apply_commands(at, extended),
+        None => state.apply_entry(Entry {
+            at,
+            commands: extended,
+        }),
     }
 }
 

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use common::base::id::{Millis, WorkerId};
-use common::state::Command;
+use control::state::Command;
 use tempfile::TempDir;
 
 use super::{

@@ -7,8 +7,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use common::base::id::{JobUid, Millis};
+use common::protocol::messages::WorkerHello;
 use common::spec::job::{Endpoint, JobSpec};
-use common::state::{Command, WorkerHello};
+use control::state::Command;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;

@@ -9,7 +9,7 @@ use common::base::id::{JobId, Millis, PartitionNo};
 use common::plan::LoadSummary;
 use common::protocol::lease::{Epoch, Lease, WorkUnit};
 use common::row::digest::Digest;
-use common::state::{Command, Entry, State};
+use control::state::{Command, Entry, State};
 use openraft::storage::{RaftLogStorage, RaftStateMachine};
 use openraft::testing::{StoreBuilder, Suite};
 use redb::backends::FileBackend;

@@ -12,8 +12,8 @@ use common::base::id::JobUid;
 use common::cutover::{Hook, HookRun, Side};
 use common::plan::partitioner::hash_bucket;
 use common::spec::job::FollowMode;
-use common::state::{CutoverStep, Phase};
-use common::status::{CutoverStatus, JobStatus};
+use control::state::{CutoverStep, Phase};
+use control::status::{CutoverStatus, JobStatus};
 use proto::v1::CutOverRequest;
 use tokio::time::{Instant, sleep};
 

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use common::base::error_code::Failure;
 use common::cutover::Side;
-use common::state::CutoverStep;
-use common::status::StepDuration;
+use control::state::CutoverStep;
+use control::status::StepDuration;
 use serde::Serialize;
 
 use super::history::{Anomalies, History};

@@ -3,7 +3,7 @@
 
 use common::base::fault_injection::Fault;
 use common::cutover::Side;
-use common::state::CutoverStep::{
+use control::state::CutoverStep::{
     self, Arming, Checking, Closing, Defining, Disarming, Draining, Holding, Nearing, Opening,
     Proving, Ready, Releasing, Resuming, Sealing, Settling, Switching, Undoing,
 };

@@ -6,9 +6,9 @@ use std::path::Path;
 use common::base::error_code::Failure;
 use common::base::id::{JobUid, TaskNo};
 use common::cutover::Side;
+use common::plan::child_job_names::child_job_uid;
 use common::spec::group::{GroupKind, GroupMember};
 use common::spec::job::Endpoint;
-use common::state::child_job_uid;
 use connector_base::shared::connection::pool;
 use connector_base::shared::connection::scratch_database::{
     CLAIM_LENGTH, ScratchServer, scratch_job, scratch_name,

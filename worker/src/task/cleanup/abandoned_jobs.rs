@@ -8,9 +8,10 @@
 use std::collections::BTreeSet;
 
 use common::base::id::{JobUid, TaskNo};
+use common::plan::child_job_names::child_job_uid;
+use common::plan::child_job_names::staging_prefix;
 use common::protocol::lease::{Epoch, TxnId};
 use common::protocol::task::ResolveUnit;
-use common::state::{child_job_uid, staging_prefix};
 use connector_base::{Connector, ResolveRequest, Result};
 
 use crate::runtime::work_unit_context::TaskContext;

@@ -32,7 +32,6 @@ pub(super) fn group_kind(ctx: &TaskContext) -> Option<&'static str> {
         GroupKind::Server(_) => Some("server"),
         GroupKind::Split(_) => Some("split"),
         GroupKind::Merge(_) => Some("merge"),
-        _ => None,
     }
 }
 

@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use common::base::error_code::ErrorClass;
 use common::base::id::JobUid;
+use common::cutover::refusal::cutover_refusal;
 use common::cutover::{CutoverTask, Hook, HookCall, HookKind, HookRun, Side};
 use common::plan::preflight_result::{Check, CheckOutcome, CheckScope};
-use common::state::cutover_refusal;
 use connector_base::shared::preflight::check_result_builders::with_fixes;
 use connector_base::{Error, Result};
 use rustix::fs::Access;

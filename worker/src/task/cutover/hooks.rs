@@ -43,17 +43,7 @@ pub(super) enum CallMode {
 }
 
 /// Calls a hook until it succeeds, fails permanently or times out, or until this worker loses its
-/// lease.
-pub(crate) async fn run(
-    hook: &Hook,
-    call: &HookCall,
-    policy: &WorkerPolicy,
-    current: &LeaseCheck,
-) -> Result<()> {
-    invoke(hook, (call, CallMode::Act), None, policy, current).await
-}
-
-/// Like [`run`]. `group` is the kind of the job's group.
+/// lease. `group` is the kind of the job's group.
 pub(super) async fn invoke(
     hook: &Hook,
     (call, mode): (&HookCall, CallMode),
@@ -351,7 +341,8 @@ mod tests {
     use super::*;
 
     async fn run(hook: &Hook, call: &HookCall, may_exec: bool, lease: &LeaseCheck) -> Result<()> {
-        super::run(hook, call, &WorkerPolicy::new(None, may_exec), lease).await
+        let policy = WorkerPolicy::new(None, may_exec);
+        invoke(hook, (call, CallMode::Act), None, &policy, lease).await
     }
 
     fn call() -> HookCall {

@@ -67,8 +67,9 @@ async fn median_response_times(side: &CutoverEndpoint) -> Result<ResponseTimes> 
         samples.sort();
         samples[SAMPLES / 2].as_micros() as u64
     };
-    let mut times = ResponseTimes::default();
-    times.session_us = median_us(sessions);
-    times.round_trip_us = median_us(round_trips);
+    let times = ResponseTimes {
+        session_us: median_us(sessions),
+        round_trip_us: median_us(round_trips),
+    };
     Ok(times)
 }

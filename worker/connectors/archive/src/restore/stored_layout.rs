@@ -119,7 +119,6 @@ fn trace_column(
         match alteration.origins.get(name)? {
             ColumnOrigin::Kept(earlier) => name = earlier,
             ColumnOrigin::Added(backfill) => return CellSource::from_backfill(backfill),
-            _ => return None,
         }
     }
     let position = alterations

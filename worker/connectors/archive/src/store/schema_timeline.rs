@@ -24,7 +24,6 @@ pub const TIMELINE_LANE: u32 = 0xffef;
 /// the same names in the backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct SchemaTimeline {
     /// The histories with which the next incremental backup reads the change log.
     pub histories: BTreeMap<String, TableHistory>,
@@ -38,7 +37,6 @@ pub struct SchemaTimeline {
 
 /// The definition of a table at the start of the backup that altered it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct EarlierDefinition {
     pub table: TableSchema,
     /// The origins of the columns at the end of the backup.

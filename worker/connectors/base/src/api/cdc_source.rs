@@ -202,9 +202,10 @@ pub trait CdcSource: Send + Sync {
         tables: &BTreeMap<String, TableHistory>,
     ) -> Result<DdlLog> {
         let _ = (from, end, tables);
-        let mut log = DdlLog::default();
-        log.incomplete = Some("the source does not log DDL".to_owned());
-        Ok(log)
+        Ok(DdlLog {
+            incomplete: Some("the source does not log DDL".to_owned()),
+            ..DdlLog::default()
+        })
     }
 
     /// Returns the server's identifiers of the tables that were created after `from`, and whose rows are

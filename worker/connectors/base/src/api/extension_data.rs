@@ -25,7 +25,6 @@ pub type OwnerTags = BTreeSet<String>;
 /// A table or sequence of an extension.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct ExtensionTable {
     /// A name that does not depend on the extension's schema, such as `job of pg_cron`.
     pub name: String,
@@ -46,7 +45,6 @@ pub struct ExtensionTable {
 /// What the rows of an extension table are.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum Contents {
     #[default]
     Settings,
@@ -59,7 +57,6 @@ pub enum Contents {
 
 /// How the staged rows change a table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum MergeMode {
     /// Insert, update and delete. Fails if a row that the job does not own has a staged key.
     #[default]
@@ -72,7 +69,6 @@ pub enum MergeMode {
 
 /// The merge of one table.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct TableMerge {
     pub table: ExtensionTable,
     pub mode: MergeMode,

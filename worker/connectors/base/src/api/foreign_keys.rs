@@ -4,7 +4,6 @@ use common::schema::TableSchema;
 
 /// What a target has under the name of a referenced table.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub enum ParentTable {
     Missing,
     /// The account may not reference the table, or cannot tell whether it exists.
@@ -14,7 +13,6 @@ pub enum ParentTable {
 
 /// An idempotent operation on the planned foreign keys of tables.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum KeyOperation {
     /// Adds the missing keys without reading rows, where the server can.
     Add,

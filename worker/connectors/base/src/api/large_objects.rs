@@ -19,7 +19,6 @@ pub const LISTED_MAX: usize = 500;
 
 /// A large object without its contents. Roles are quoted for SQL.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct LargeObject {
     pub number: u32,
     /// The server's hash of the contents; `None` if the account may not read them.

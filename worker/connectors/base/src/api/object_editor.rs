@@ -79,7 +79,6 @@ pub trait ObjectEditor: Send {
 
 /// Why a target did not create an object in a trial.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ObjectObstacle {
     /// The account lacks a privilege, according to this message.
     Denied(String),
@@ -92,7 +91,6 @@ pub enum ObjectObstacle {
 
 /// A request to refresh the materialized views that read `tables`.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct ViewRefresh {
     pub role: Role,
     pub tables: Vec<TableRef>,

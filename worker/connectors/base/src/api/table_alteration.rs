@@ -12,7 +12,6 @@ use super::error::{Error, Result};
 
 /// The changes of one target table.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct TableAlteration {
     pub before: TablePlan,
     /// The nullability and the CHECK constraints of its target override those in the native DDL.
@@ -165,7 +164,6 @@ impl TableAlteration {
 
 /// Alterations that may depend on each other, such as those of a parent and its table partitions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct SchemaAlteration {
     pub tables: Vec<TableAlteration>,
     /// The planned objects for the target, among them the types, sequences and functions that the

@@ -15,7 +15,6 @@ const NAME_STEM_BYTES_MAX: usize = 50;
 
 /// The columns that a target table has yet to drop, rename and add.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct PendingColumns<'a> {
     pub dropped: Vec<&'a str>,
     pub renamed: Vec<(&'a str, &'a str)>,
@@ -121,7 +120,6 @@ pub fn pending_indexes<'a>(
 
 /// The current names of the tables of an alteration, and the renames that remain.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct PendingTables {
     /// One name for each table, in order.
     pub current: Vec<TableRef>,

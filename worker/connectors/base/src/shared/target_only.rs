@@ -10,7 +10,6 @@ use crate::{Error, Result, TableSwap};
 
 /// The plans of a live table and of the staging table that replaces it.
 #[derive(Clone, Copy)]
-#[non_exhaustive]
 pub struct Replacement<'a> {
     pub live: &'a TablePlan,
     pub staging: &'a TablePlan,

@@ -25,8 +25,10 @@ pub async fn server_capacity(session: &mut MysqlSession) -> Result<ServerCapacit
             &settings, column,
         ))) - used as i64
     };
-    let mut capacity = ServerCapacity::default();
-    capacity.server_id = Some(text_column(&outputs[2].rows.concat(), 0));
+    let mut capacity = ServerCapacity {
+        server_id: Some(text_column(&outputs[2].rows.concat(), 0)),
+        ..ServerCapacity::default()
+    };
     if number_column(&settings, 0) > 0 {
         capacity
             .spare

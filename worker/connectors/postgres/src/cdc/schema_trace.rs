@@ -188,8 +188,10 @@ impl<'a> SchemaTracer<'a> {
         let end = Box::pin(current_wal_end(self.host)).await?.order;
         for (table, definition) in tables {
             let plan = &request.tables[table.no.0 as usize];
-            let mut traced = TableTrace::default();
-            traced.statement = table.statement();
+            let mut traced = TableTrace {
+                statement: table.statement(),
+                ..TableTrace::default()
+            };
             traced.history.traced_to = end;
             let (Some(now), Some(definition)) = (&table.current, definition) else {
                 trace.changed.insert(table.no, traced);
@@ -339,9 +341,11 @@ fn definition_as_read(plan: &TablePlan, definition: &TableSchema, spec: &JobSpec
 }
 
 fn encode_history(versions: TableVersions, traced_to: LogOrder) -> TableHistory {
-    let mut history = TableHistory::default();
-    history.traced_to = traced_to;
-    history.table_id = Some(versions.planned.oid.into());
+    let mut history = TableHistory {
+        traced_to,
+        table_id: Some(versions.planned.oid.into()),
+        ..TableHistory::default()
+    };
     for column in versions.planned.columns() {
         history
             .column_ids

@@ -39,8 +39,10 @@ pub async fn server_capacity(session: &mut PgSession) -> Result<ServerCapacity> 
     };
     let instance = rows.iter().find(|row| text_column(row, 2) == "instance");
     let senders = instance.map_or(0, |row| number_column(row, 1)) as i64;
-    let mut capacity = ServerCapacity::default();
-    capacity.server_id = instance.map(|row| text_column(row, 3));
+    let mut capacity = ServerCapacity {
+        server_id: instance.map(|row| text_column(row, 3)),
+        ..ServerCapacity::default()
+    };
     for row in &rows {
         let unused = number_column(row, 0).saturating_sub(number_column(row, 1)) as i64;
         let spare = connection_limit::spare_connections(std::slice::from_ref(row));

@@ -12,8 +12,8 @@ use async_trait::async_trait;
 use common::base::error_code::Code;
 use common::base::id::JobUid;
 use common::base::limits;
+use common::protocol::lease::Decision;
 use common::protocol::lease::TxnId;
-use common::state::Decision;
 use connector_base::Error;
 use connector_base::shared::recovery::metadata_tables::MetadataTables;
 use connector_base::shared::recovery::{

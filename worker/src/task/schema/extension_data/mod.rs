@@ -355,14 +355,15 @@ async fn hand_over(ctx: &TaskContext, step: &CutoverTask, pass: Pass) -> Result<
 
 fn table_merge(spec: &JobSpec, table: ExtensionTable, to: Side, pass: Pass) -> TableMerge {
     let is_log = table.contents == Contents::Log;
-    let mut merge = TableMerge::default();
-    // The source still records runs of the jobs that were not paused there.
-    merge.mode = if pass == Pass::MissingSettings || (is_log && to.is_source()) {
-        MergeMode::InsertMissing
-    } else if spec.shares_tables() || pass.newest(&table).is_some() {
-        MergeMode::Upsert
-    } else {
-        MergeMode::Mirror
+    let mut merge = TableMerge {
+        mode: if pass == Pass::MissingSettings || (is_log && to.is_source()) {
+            MergeMode::InsertMissing
+        } else if spec.shares_tables() || pass.newest(&table).is_some() {
+            MergeMode::Upsert
+        } else {
+            MergeMode::Mirror
+        },
+        ..TableMerge::default()
     };
     // Rows name the source's schemas, so after a mapping the existing ones describe other tables.
     let is_partial = spec.restores_some() || renames_schemas(spec);

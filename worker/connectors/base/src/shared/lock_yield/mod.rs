@@ -54,7 +54,6 @@ pub trait LockEndpoint: Send + Sync {
 }
 
 /// A session that is in a statement or a transaction.
-#[non_exhaustive]
 pub struct ActiveSession {
     /// The server's identifier of the session.
     pub id: u64,
@@ -67,7 +66,6 @@ pub struct ActiveSession {
 
 /// A session's part in the server's lock waits.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct LockStatus {
     /// Whether another program waits behind a lock that the session holds or has requested.
     pub is_blocking: bool,

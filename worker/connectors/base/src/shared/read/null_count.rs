@@ -35,7 +35,6 @@ pub fn aggregates(request: &ReadRequest, count: &str, quote: impl Fn(&str) -> St
 
 /// A server's count of rows, and of the NULLs in each counted column.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct ServerCounts {
     pub rows: u64,
     pub nulls: Vec<u64>,

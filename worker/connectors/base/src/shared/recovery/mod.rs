@@ -30,9 +30,9 @@ use common::base::error_code::{Code, ErrorClass, Failure};
 use common::base::fault_injection::Fault;
 use common::base::id::JobUid;
 use common::base::limits;
+use common::protocol::lease::Decision;
 use common::protocol::lease::{Epoch, TxnId};
 use common::protocol::task::TaskKind;
-use common::state::Decision;
 
 use self::metadata_tables::{FenceClaim, MetadataTables, RaiseOutcome};
 use super::fault_injection;

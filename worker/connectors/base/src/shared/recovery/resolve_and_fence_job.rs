@@ -6,8 +6,8 @@
 //! transactions newer than its own fences.
 
 use common::base::fault_injection::Fault;
+use common::protocol::lease::Decision;
 use common::protocol::lease::{Epoch, TxnId};
-use common::state::Decision;
 
 use super::metadata_tables::{FenceClaim, MetadataTables};
 use super::{

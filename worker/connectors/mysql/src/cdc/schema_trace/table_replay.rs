@@ -201,8 +201,10 @@ impl<'a> TableReplay<'a> {
     /// Builds the trace to the table's `current` definition, which is valid at position `end`.
     /// Returns `None` if the table must wait until the reader reaches its next statement.
     pub fn finish(mut self, current: Option<&TableSchema>, end: LogOrder) -> Option<TableTrace> {
-        let mut trace = TableTrace::default();
-        trace.definition = current.cloned();
+        let mut trace = TableTrace {
+            definition: current.cloned(),
+            ..TableTrace::default()
+        };
         trace.history.traced_to = end;
         let is_unexplained = current.is_some_and(|it| self.contradicts(it));
         match (current.filter(|it| self.is_followed(it)), self.lost_columns) {

@@ -171,8 +171,10 @@ impl CdcTask<'_> {
         let Some(plan) = table.and_then(|table| self.plan_new_table(buffer, table)) else {
             return Ok(false);
         };
-        let mut history = TableHistory::default();
-        history.traced_to = event.position.order;
+        let history = TableHistory {
+            traced_to: event.position.order,
+            ..TableHistory::default()
+        };
         self.add_created(buffer, plan, history, entry);
         self.commit_timeline(buffer).await.map(|()| true)
     }

@@ -1,0 +1,193 @@
+//! Turns an inspected job into the commands that adopt or refuse its plan.
+//!
+//! A small job is planned within a leader tick. A large one takes seconds, so the leader copies its
+//! [`PlanningInput`] out of the state, plans it on another thread and proposes the plan in pages.
+
+use std::sync::Arc;
+
+use crate::state::{Command, Job, PlanAttempt, State};
+use common::assessment::planning::plan_assessment;
+use common::base::error_code::Failure;
+use common::base::id::JobId;
+use common::base::limits::LARGE_PLAN_TABLES;
+use common::plan::pagination::CatalogPage;
+use common::plan::{self, Plan};
+use common::schema::Catalog;
+use common::spec::group::GroupMember;
+use common::spec::job::{FollowMode, JobPurpose, JobSpec};
+use common::verify::planner::plan_verification;
+
+/// Everything that planning a job reads from the replicated state.
+pub struct PlanningInput {
+    pub attempt: PlanAttempt,
+    spec: JobSpec,
+    catalog: Catalog,
+    pages: Vec<Arc<CatalogPage>>,
+    /// For a reload, the plan of the job whose tables it replaces.
+    parent: Option<Arc<Plan>>,
+    /// For a verification, the migration that wrote the target, if its scope matters.
+    migration: Option<(JobSpec, Arc<Plan>)>,
+    /// The plan of the CDC job that this job verifies or reverses.
+    followed: Option<Arc<Plan>>,
+    shared_tables: Vec<String>,
+    group: Option<GroupMember>,
+    slots: u32,
+}
+
+/// Returns the command that adopts or refuses the plan of a small job that waits for one.
+pub(super) fn plan_small_job(state: &State, id: JobId, job: &Job, seed: u64) -> Option<Command> {
+    if is_large(state, id, job) {
+        return None;
+    }
+    Some(match PlanningInput::new(state, id, job, seed)?.build() {
+        Ok(plan) => Command::AdoptPlan { job: id, plan },
+        Err(failure) => Command::RefusePlan { job: id, failure },
+    })
+}
+
+fn is_large(state: &State, id: JobId, job: &Job) -> bool {
+    state.catalog_pages(id).next().is_some()
+        || parent_plan(state, job).is_some_and(|plan| plan.tables.len() > LARGE_PLAN_TABLES)
+}
+
+fn parent_plan<'a>(state: &'a State, job: &Job) -> Option<&'a Arc<Plan>> {
+    state.job(job.spec.reload.as_ref()?.of)?.plan.as_ref()
+}
+
+fn followed_job<'a>(state: &'a State, spec: &JobSpec) -> Option<&'a Job> {
+    if let JobPurpose::Verify(options) = &spec.purpose {
+        let uid = options.following.as_ref()?;
+        return state.jobs().map(|(_, job)| job).find(|job| job.uid == *uid);
+    }
+    let (_, stream) = state.stream_of(spec.reverse.as_ref()?.of)?;
+    Some(stream)
+}
+
+/// Returns the filtered or appending job that a verification follows, or else the latest one with
+/// its endpoints and rules.
+fn verified_migration(state: &State, spec: &JobSpec) -> Option<(JobSpec, Arc<Plan>)> {
+    let JobPurpose::Verify(options) = &spec.purpose else {
+        return None;
+    };
+    let is_verified = |job: &Job| match &options.following {
+        Some(uid) => job.uid == *uid,
+        None => {
+            let other = &job.spec;
+            other.purpose.is_migration()
+                && other.reload.is_none()
+                && (&other.source, &other.target, &other.rules)
+                    == (&spec.source, &spec.target, &spec.rules)
+        }
+    };
+    let candidates = state.jobs().filter(|(_, job)| is_verified(job));
+    let (_, job) = candidates.max_by_key(|(id, _)| *id)?;
+    if !job.spec.has_filters() && !job.spec.shares_tables() {
+        return None;
+    }
+    Some((job.spec.clone(), job.plan.clone()?))
+}
+
+impl PlanningInput {
+    /// Returns the input of the oldest large job that waits for a plan. `seed` is fresh entropy.
+    pub fn next_large_job(state: &State, seed: u64) -> Option<PlanningInput> {
+        let mut large = state
+            .active_jobs()
+            .filter(|(id, job)| is_large(state, *id, job));
+        large.find_map(|(id, job)| PlanningInput::new(state, id, job, seed))
+    }
+
+    fn new(state: &State, id: JobId, job: &Job, seed: u64) -> Option<PlanningInput> {
+        let catalog = job.catalog.as_deref()?;
+        let attempt = PlanAttempt {
+            job: id,
+            tasks: job.tasks.len() as u32,
+            seed,
+        };
+        state.check_plan_attempt(attempt).ok()?;
+        Some(PlanningInput {
+            attempt,
+            spec: job.spec.clone(),
+            catalog: catalog.clone(),
+            pages: state.catalog_pages(id).cloned().collect(),
+            parent: parent_plan(state, job).cloned(),
+            migration: verified_migration(state, &job.spec),
+            followed: followed_job(state, &job.spec).and_then(|job| job.plan.clone()),
+            shared_tables: job.extension.shared_tables.clone(),
+            group: job.extension.group.clone(),
+            slots: state.slots(),
+        })
+    }
+
+    /// Plans the job. Returns the commands to propose, in order and in one Raft log entry each.
+    pub fn into_commands(self) -> Vec<Command> {
+        let attempt = self.attempt;
+        let mut header = match self.build() {
+            Ok(plan) => plan,
+            Err(failure) => {
+                return vec![Command::RefusePlan {
+                    job: attempt.job,
+                    failure,
+                }];
+            }
+        };
+        let stage = |(index, page)| Command::StagePlanPage {
+            attempt,
+            index,
+            page,
+        };
+        let mut commands: Vec<Command> = (0u32..).zip(header.take_pages()).map(stage).collect();
+        let pages = commands.len() as u32;
+        commands.push(Command::AdoptStagedPlan {
+            attempt,
+            pages,
+            header,
+        });
+        commands
+    }
+
+    fn build(self) -> Result<Plan, Failure> {
+        let (mut catalog, seed) = (self.catalog, self.attempt.seed);
+        for page in self.pages {
+            catalog.append_page(Arc::unwrap_or_clone(page));
+        }
+        if self.spec.purpose == JobPurpose::Assess {
+            return Ok(plan_assessment(catalog, &self.spec, seed, self.slots)?.in_group(self.group));
+        }
+        if !self.spec.purpose.is_migration() {
+            let spec = self.followed.as_ref().map(|it| {
+                it.restore_inferred_types(&mut catalog);
+                let mut spec = it.with_current_names(&self.spec);
+                it.omit_unlike_columns(&mut spec);
+                plan::with_applicable_rules(&spec, &catalog)
+            });
+            let spec = spec.as_ref().unwrap_or(&self.spec);
+            let mut plan = plan_verification(catalog, spec, seed, self.slots)?.in_group(self.group);
+            if let Some(followed) = &self.followed {
+                plan.skip_deferred_tables(followed);
+            }
+            plan.strategy.shared_tables.extend(self.shared_tables);
+            if let Some((spec, migration)) = &self.migration {
+                plan.inherit_scope(spec, migration);
+            }
+            plan.note_unknown_ownership(&self.spec);
+            return Ok(plan);
+        }
+        let others = self.parent.as_ref().map_or(&[][..], |plan| &plan.tables);
+        let mut plan = plan::build_plan_among(catalog, &self.spec, seed, self.slots, others)?
+            .in_group(self.group);
+        plan.inventory().require_acceptance(&self.spec)?;
+        if let Some(forward) = &self.followed {
+            plan.inherit_deferred_tables(forward)?;
+        }
+        if let Some(parent) = self.parent.as_ref().filter(|_| self.spec.shares_tables()) {
+            plan.check_added_claims(&self.spec, parent)?;
+        }
+        if plan.follow == FollowMode::Live && self.spec.reload.is_none() {
+            plan.note_exclusive_tables(&self.spec);
+        }
+        if self.spec.has_rows() {
+            plan.note_unknown_ownership(&self.spec);
+        }
+        Ok(plan)
+    }
+}

@@ -1,0 +1,87 @@
+//! The job data that workers need besides their `JobContext`.
+
+use super::{Job, Phase, State};
+use common::protocol::context_extension::JobContextExtension;
+use common::spec::job::{Endpoint, JobSpecExtension};
+
+impl State {
+    fn starting_members(&self, job: &Job) -> Vec<(Endpoint, Endpoint)> {
+        let group = job
+            .group()
+            .filter(|it| it.is_primary() && job.is_group_member() && job.plan.is_none());
+        let members = group
+            .into_iter()
+            .flat_map(|it| self.group_members(&it.name));
+        let starting = members.filter(|(_, it)| it.plan.is_none() || it.phase == Phase::Creating);
+        Vec::from_iter(starting.map(|(_, it)| (it.spec.source.clone(), it.spec.target.clone())))
+    }
+
+    fn first_shard(&self, job: &Job) -> Option<Box<Endpoint>> {
+        let group = job.group().filter(|_| job.spec.fills_shard())?;
+        let (_, primary) = *self.group_members(&group.name).first()?;
+        Some(Box::new(primary.spec.target.clone()))
+    }
+
+    fn merged_sources(&self, job: &Job) -> Vec<Endpoint> {
+        match job
+            .group()
+            .filter(|_| job.is_group_member() && job.spec.is_merged())
+        {
+            Some(group) => Vec::from_iter(
+                self.group_members(&group.name)
+                    .iter()
+                    .map(|it| it.1.spec.source.clone()),
+            ),
+            None => job.extension.merged_sources.clone(),
+        }
+    }
+
+    /// Returns what the workers of `job` need besides its `JobContext`.
+    pub fn context_extension(&self, job: &Job) -> JobContextExtension {
+        let opposite = self.jobs.values().filter(|other| {
+            !matches!(
+                other.phase,
+                Phase::CutOver | Phase::Completed | Phase::Cancelled
+            ) && other.spec.is_opposite_of(&job.spec)
+        });
+        let opposite = opposite
+            .map(|other| &other.uid)
+            .chain(&job.extension.opposite_job);
+        let origin = job.source_origin(job.rewrite.is_automatic);
+        let stream = job.stream.and_then(|id| self.job(id));
+        JobContextExtension {
+            options: JobSpecExtension {
+                overrides: job.rewrite_overrides(),
+                merged_sources: self.merged_sources(job),
+                ..job.extension.clone()
+            },
+            starting_members: self.starting_members(job),
+            first_shard: self.first_shard(job),
+            blocking_job: job.spec.reverse.as_ref().and_then(|reverse| {
+                let main = self.job(reverse.of)?;
+                main.has_own_write_block(reverse.feeds)
+                    .then(|| main.uid.clone())
+            }),
+            sync: job.sync_context(),
+            retained_tables: stream.unwrap_or(job).alterations.retained_tables.clone(),
+            suspended_tables: job.skipped_tables().collect(),
+            protected_partitions: job.protected_partitions(),
+            rewrite_stage: job.rewrite_stage(),
+            source_origin: origin
+                .filter(|_| job.is_starting_resync() && !job.extension.overrides.trust_source),
+            opposite_jobs: opposite.cloned().collect(),
+            ddl_baseline: job.snapshot_ddl_baseline(),
+            inconsistency_notes: job.inconsistency_notes(),
+            omitted: if job.spec.target.is_archive() {
+                job.inventory().omitted().cloned().collect()
+            } else {
+                Vec::new()
+            },
+            has_switched: job.phase == Phase::CutOver,
+            awaits_verification: job.awaits_verification(),
+            row_horizons: job.row_horizons(),
+            is_adopting: job.spec.adopt && !job.rewrite.has_adopted,
+            unrepaired_tables: job.tables.unrepaired().collect(),
+        }
+    }
+}

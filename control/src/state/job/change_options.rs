@@ -1,0 +1,346 @@
+//! Changes the options of a submitted job. If the job has progressed too far for any changed
+//! option, the whole request is rejected with that option's name.
+
+use std::collections::BTreeSet;
+use std::slice::from_ref;
+use std::sync::Arc;
+
+use crate::state::table::transition::ReloadEvent;
+use crate::state::{Applied, EventKind, Intent, Job, Phase, Rejected, State};
+use common::base::error_code::{Code, Failure};
+use common::base::glob_pattern::Pattern;
+use common::base::id::JobId;
+use common::cutover::translated_schema::can_translate_schema;
+use common::schema::SchemaObject;
+use common::schema::inventory::Item;
+use common::spec::job::{DriftMode, FollowMode, JobSpec, OptionChange, THROTTLE_KEY, diff_specs};
+use common::spec::job_file::diff_throttle;
+
+impl State {
+    /// Replaces a job's specification with `spec`. If `before` is given, it must equal the current
+    /// specification.
+    pub(crate) fn amend(
+        &mut self,
+        id: JobId,
+        mut spec: JobSpec,
+        before: Option<&JobSpec>,
+    ) -> Result<Applied, Rejected> {
+        let is_reloading = self.reload_of(id).is_some();
+        let job = self.job_mut(id)?;
+        if before.is_some_and(|before| *before != job.spec) {
+            let what = "the job's options were changed concurrently; try again";
+            return Err(Rejected::WrongState(what.to_owned()));
+        }
+        job.check_not_ended()?;
+        let changed = diff_specs(&job.spec, &spec);
+        let late: Vec<&OptionChange> = { changed.iter() }
+            .filter(|change| !change.at_any_time && !job.allows_late_change(change, &spec))
+            .collect();
+        if !late.is_empty() {
+            let names: Vec<String> = late.iter().map(ToString::to_string).collect();
+            let what = format!("{}; the job is {}", names.join(", "), job.phase);
+            return Err(Rejected::Refused(Failure::new(Code::OptionFixed, what)));
+        }
+        job.check_placement_verified(&spec)?;
+        self.check_new_hosts(id, &spec)?;
+        let job = self.job_mut(id)?;
+        if is_reloading {
+            job.check_same_selection(&spec)?;
+        }
+        if spec.cutover.stop != job.spec.cutover.stop && job.is_source_stopped() {
+            let what = "`cutover.stop` cannot be changed while writes to the source are blocked or \
+                 about to be; change it once the source accepts writes again";
+            return Err(Rejected::Refused(Failure::new(Code::OptionFixed, what)));
+        }
+        spec.has_added_tables =
+            job.spec.has_added_tables || (job.plan.is_some() && spec.include != job.spec.include);
+        spec.source_failovers = job.spec.source_failovers;
+        job.track_declared_throttle(&spec, before.is_some());
+        if changed.is_empty() {
+            return Ok(Applied::Done);
+        }
+        if spec.notify != job.spec.notify {
+            job.notified.clear();
+        }
+        let keys = changed.iter().map(|change| change.key.to_owned());
+        let mut options: Vec<String> = keys.collect();
+        if changed.iter().all(OptionChange::is_leader_only) {
+            options.retain(|key| key != THROTTLE_KEY);
+            options.extend(diff_throttle(&job.spec.throttle, &spec.throttle));
+            job.spec = spec;
+        } else {
+            let leaves = spec.exclude != job.spec.exclude;
+            let adds = job.queue_added_tables(&spec);
+            job.apply_options(spec);
+            if (leaves || adds) && job.plan.is_some() {
+                job.release_excluded_tables();
+                job.release_excluded_objects();
+                // A CDC task reads the excluded tables only at startup, so replace it.
+                self.stop_continuous_cdc(id);
+                self.advance(id);
+            }
+            // A running CDC task would keep the old options indefinitely, so restart it.
+            self.revoke_cdc_leases(id, None);
+        }
+        self.amend_reload(id);
+        self.amend_reverse(id);
+        self.log(Some(id), EventKind::OptionsChanged { options });
+        // Abort a cutover immediately if the new options make it impossible.
+        self.advance_cutover(id);
+        Ok(Applied::Done)
+    }
+}
+
+impl Job {
+    fn check_not_ended(&self) -> Result<(), Rejected> {
+        if matches!(self.phase, Phase::Completed | Phase::Cancelled) {
+            return Err(Rejected::WrongState(format!("the job is {}", self.phase)));
+        }
+        if self.intent == Intent::Cancel || self.ending.is_some() {
+            return Err(Rejected::WrongState("the job is ending".to_owned()));
+        }
+        Ok(())
+    }
+
+    /// Rejects options with which a shard would end without a cutover and without verification.
+    fn check_placement_verified(&self, spec: &JobSpec) -> Result<(), Rejected> {
+        if self.phase == Phase::CutOver || (spec.follow == FollowMode::Live && !self.complete) {
+            return Ok(());
+        }
+        spec.require_placement_check().map_err(Rejected::Refused)
+    }
+
+    /// Rejects a change of the table selection, as is necessary while a reload is running.
+    fn check_same_selection(&self, spec: &JobSpec) -> Result<(), Rejected> {
+        let verb = if spec.exclude != self.spec.exclude {
+            "excluded"
+        } else if spec.include != self.spec.include {
+            "added"
+        } else {
+            return Ok(());
+        };
+        Err(Rejected::WrongState(format!(
+            "tables cannot be {verb} while a reload is running; wait for the reload to finish, or \
+             cancel it"
+        )))
+    }
+
+    /// Returns the planned tables that the include patterns `include` select.
+    pub fn planned_tables_matching(&self, include: &[String]) -> BTreeSet<String> {
+        let spec = JobSpec {
+            include: include.to_vec(),
+            ..self.spec.clone()
+        };
+        let chosen = self.plan.as_ref().map(|plan| {
+            let tables = plan.tables.iter().map(|table| &table.source);
+            spec.choose(plan.source.engine, tables)
+        });
+        chosen.unwrap_or_default()
+    }
+
+    /// Returns whether each exclusion that `spec` adds matches a planned object and no table.
+    fn excludes_only_objects(&self, spec: &JobSpec) -> bool {
+        let Some(plan) = self.plan.as_ref().filter(|_| self.syncs_tables()) else {
+            return false;
+        };
+        let objects = plan
+            .objects
+            .iter()
+            .chain(plan.ported.iter().map(|it| &it.source));
+        let matched = BTreeSet::from_iter(objects.filter_map(|object| spec.excluding(object)));
+        let mut added = spec
+            .exclude
+            .iter()
+            .filter(|it| !self.spec.exclude.contains(it));
+        let mut names = plan.tables.iter().map(|table| table.source.full_name());
+        added.all(|pattern| matched.contains(pattern.as_str()))
+            && names.all(|name| spec.excludes(&name) == self.spec.excludes(&name))
+    }
+
+    /// Removes the excluded objects from the plan. A CDC job keeps its triggers and events there,
+    /// because it must drop those that it has already created before it applies changes again.
+    fn release_excluded_objects(&mut self) {
+        let (is_followed, spec) = (self.is_followed(), &self.spec);
+        let Some(plan) = self.plan.as_mut().filter(|plan| plan.strategy.syncs_tables) else {
+            return;
+        };
+        let (plan, mut items) = (Arc::make_mut(plan), Vec::new());
+        let mut stays = |object: &SchemaObject| {
+            let is_excluded = spec.excluding(object).is_some();
+            items.extend(is_excluded.then(|| Item::excluded_object(object)));
+            !is_excluded || (is_followed && ["trigger", "event"].contains(&object.kind.as_str()))
+        };
+        for objects in plan.former.iter_mut().chain([&mut plan.objects]) {
+            objects.retain(&mut stays);
+        }
+        plan.ported.retain(|object| stays(&object.source));
+        let tables = plan.tables.iter().map(|table| table.source.full_name());
+        let tables = tables.filter(|name| spec.excludes(name));
+        items.extend(tables.map(|name| Item::excluded("table", &name)));
+        plan.withdraw_items(items);
+        plan.strategy.inventory.inherit_exclusions();
+    }
+
+    /// Returns the include patterns of `spec` that the job does not have yet.
+    fn added_patterns(&self, spec: &JobSpec) -> Vec<String> {
+        let known: BTreeSet<&String> = self.spec.include.iter().collect();
+        let added = spec.include.iter().filter(|it| !known.contains(it));
+        added.cloned().collect()
+    }
+
+    /// Returns whether the include patterns of `spec` can replace those of a replicating job. Every
+    /// planned table must stay selected. A pattern that also matches planned tables needs
+    /// `--drift apply`, which finds the new ones; reloading that pattern would copy all of them.
+    fn allows_new_includes(&self, spec: &JobSpec) -> bool {
+        let (old, added) = (&self.spec, self.added_patterns(spec));
+        let is_own = old.reload.is_none()
+            && old.reverse.is_none()
+            && (old.makes_tables() || self.syncs_tables());
+        let is_live = self.is_followed() && old.follow == FollowMode::Live;
+        if !is_own || !is_live || old.include.is_empty() || self.is_cutting_over() {
+            return false;
+        }
+        let adds_nothing = added.is_empty() && !spec.include.is_empty();
+        let is_in_time = match self.effective_phase() {
+            Phase::Following => true,
+            // A pattern that matches no table can still be removed.
+            Phase::Verifying => adds_nothing,
+            _ => false,
+        };
+        let matching = |include: &[String]| self.planned_tables_matching(include);
+        is_in_time
+            && matching(&spec.include) == matching(&old.include)
+            && (adds_nothing || spec.drift == DriftMode::Apply || matching(&added).is_empty())
+    }
+
+    /// Queues a reload for the include patterns that `spec` adds to a planned job, and forgets the
+    /// uncopied tables that it no longer selects. Returns whether the patterns differ.
+    fn queue_added_tables(&mut self, spec: &JobSpec) -> bool {
+        if self.plan.is_none() || spec.include == self.spec.include {
+            return false;
+        }
+        let before = self.spec.include.clone();
+        for pattern in before
+            .iter()
+            .filter(|pattern| !spec.include.contains(pattern))
+        {
+            if self.planned_tables_matching(from_ref(pattern)).is_empty() {
+                self.record_reload_event(ReloadEvent::Withdrawn(pattern));
+            }
+        }
+        self.record_reload_event(ReloadEvent::Reselected(spec));
+        let added = self.added_patterns(spec);
+        if self.planned_tables_matching(&added).is_empty() {
+            self.record_reload_event(ReloadEvent::Queued(added));
+        }
+        true
+    }
+
+    /// Remembers the job file's throttling settings while `sterna set` overrides them. A
+    /// conditional amendment is an override; an unconditional one replaces the declared settings.
+    fn track_declared_throttle(&mut self, amended: &JobSpec, is_conditional: bool) {
+        let declared = self
+            .declared_throttle
+            .take()
+            .unwrap_or_else(|| self.spec.throttle.clone());
+        self.declared_throttle =
+            (is_conditional && declared != amended.throttle).then_some(declared);
+    }
+
+    /// Returns the current phase, or for a failed job the phase in which it would resume.
+    pub(crate) fn effective_phase(&self) -> Phase {
+        match self.phase {
+            Phase::Failed => self.failed_in.unwrap_or(Phase::Checking),
+            phase => phase,
+        }
+    }
+
+    fn allows_late_change(&self, change: &OptionChange, spec: &JobSpec) -> bool {
+        match (change.key, &self.plan) {
+            // These options define the job's identity.
+            ("name" | "purpose" | "source.url" | "target.url", _) => false,
+            // Anything else may change before planning.
+            (_, None) => true,
+            // The job can switch between point-in-time and live until the copy is complete.
+            ("follow.mode", Some(plan)) => {
+                let off = FollowMode::Off;
+                plan.follow != off
+                    && spec.follow != off
+                    && self.effective_phase() < Phase::Following
+            }
+            // A table can be excluded only after foreign keys that may reference it exist. An
+            // exclusion cannot be undone.
+            ("tables.exclude", Some(plan)) => {
+                let patterns: BTreeSet<&String> = spec.exclude.iter().collect();
+                let grows = self.spec.exclude.iter().all(|pattern| {
+                    patterns.contains(pattern) || !Pattern::stored(pattern).is_valid()
+                });
+                let is_copied =
+                    [Phase::Following, Phase::Verifying].contains(&self.effective_phase());
+                let is_own = self.spec.reload.is_none()
+                    && self.spec.reverse.is_none()
+                    && !self.spec.target.is_archive();
+                // A new table that cannot be replicated must not prevent a failback.
+                let is_unchanged = |name: String| spec.excludes(&name) == self.spec.excludes(&name);
+                let mut names = plan
+                    .tables
+                    .iter()
+                    .flat_map(|it| [it.source.full_name(), it.target.full_name()]);
+                let is_in_time = (is_copied && self.is_followed())
+                    || (self.phase == Phase::CutOver
+                        && (can_translate_schema(spec, plan) || spec.is_sharded())
+                        && names.all(is_unchanged))
+                    || (self.phase == Phase::Failed && self.excludes_only_objects(spec));
+                let is_allowed = is_own && !plan.loses_merged_cascades(spec);
+                grows && is_in_time && is_allowed && !self.is_cutting_over()
+            }
+            ("tables.include", _) => self.allows_new_includes(spec),
+            ("sharding", _)
+                if self
+                    .plan
+                    .iter()
+                    .any(|plan| plan.keeps_shards(&self.spec, spec)) =>
+            {
+                !self.is_cutting_over()
+            }
+            ("table", _) => self.only_filters_added_tables(spec),
+            // A spool that exists is still replayed.
+            ("follow.spool", _) => true,
+            // This applies to tables that are copied or reloaded later.
+            ("follow.set_replica_identity", _) => spec.set_replica_identity && self.is_followed(),
+            _ => false,
+        }
+    }
+
+    pub(crate) fn apply_options(&mut self, mut spec: JobSpec) {
+        spec.source_failovers = self.spec.source_failovers;
+        self.adapt_to_new_hosts(&spec);
+        if spec.rules != self.spec.rules
+            && let (Ok(member), Some(plan)) = (spec.shard_member(), &mut self.plan)
+            && let Some(member) = member.or_else(|| spec.merge_member())
+        {
+            std::sync::Arc::make_mut(plan).strategy.group = Some(member);
+        }
+        let follows = spec.follow;
+        self.spec = spec;
+        self.revision += 1;
+        let Some(plan) = &mut self.plan else {
+            // An inspection with the old options is no longer valid.
+            if self.phase != Phase::Failed {
+                self.drop_tasks();
+                self.catalog = None;
+                self.phase = Phase::Checking;
+                self.begin_phase();
+            }
+            return;
+        };
+        let plan = Arc::make_mut(plan);
+        plan.accept_anew(&self.spec);
+        if plan.follow != FollowMode::Off {
+            plan.follow = match follows {
+                FollowMode::Live => FollowMode::Live,
+                _ => FollowMode::PointInTime,
+            };
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! The inventory of a job: that of its plan, and the omissions that tasks find later.
+
+use crate::state::Job;
+use common::base::error_code::Failure;
+use common::cutover::{CutoverOperation, Side};
+use common::plan::Plan;
+use common::protocol::attached_items::detach_items;
+use common::protocol::task::{TaskKind, TaskResult};
+use common::schema::inventory::{Inventory, Item, Reason};
+use common::verify::schema_drift_and_failures::drift_note;
+
+/// The key in `Job::late_items` of what the job's final cleanup has found.
+pub(super) const CLEANUP_ITEMS: &str = "cleanup";
+
+impl Job {
+    /// Returns what the job migrates, excludes and omits. Every report and verdict uses this list.
+    pub fn inventory(&self) -> Inventory {
+        let mut inventory = self.settled_inventory();
+        let missing = self.changed.iter().filter(|it| it.expected.is_some());
+        inventory.extend(missing.map(|change| {
+            let name = if change.name.is_empty() || change.name == change.object {
+                change.object.clone()
+            } else {
+                format!("{} on {}", change.name, change.object)
+            };
+            Item::omitted_definition(&change.kind.replace('_', " "), &name, Reason::ChangedLater)
+                .with_note(drift_note(change))
+        }));
+        inventory
+    }
+
+    /// Returns the inventory without the schema changes that the job may still apply.
+    fn settled_inventory(&self) -> Inventory {
+        let mut inventory = self
+            .plan
+            .as_deref()
+            .map(Plan::inventory)
+            .unwrap_or_default();
+        inventory.withdraw(self.late_items.values().flatten().cloned());
+        inventory
+    }
+
+    /// Stores the items that are attached to a task's result, and returns the result without them.
+    pub(super) fn record_late_items(&mut self, kind: &TaskKind, result: TaskResult) -> TaskResult {
+        let task = match kind {
+            TaskKind::Catalogue { .. } => "schema check".to_owned(),
+            TaskKind::Cutover(step)
+                if step.act == CutoverOperation::CheckDefinitions && self.authority.is_source() =>
+            {
+                "schema check".to_owned()
+            }
+            TaskKind::Cutover(step)
+                if matches!(step.act, CutoverOperation::Disarm { side: Side::Target }) =>
+            {
+                "key validation".to_owned()
+            }
+            TaskKind::Cutover(step)
+                if step.act == (CutoverOperation::Disarm { side: Side::Source }) =>
+            {
+                "source views".to_owned()
+            }
+            TaskKind::Cutover(step) if step.act == CutoverOperation::Arm => {
+                "view refresh".to_owned()
+            }
+            TaskKind::Resolve { .. } => CLEANUP_ITEMS.to_owned(),
+            TaskKind::Create => "creation".to_owned(),
+            TaskKind::Objects => "objects".to_owned(),
+            TaskKind::ForeignKeys { table } => format!("foreign keys {}", table.0),
+            _ => return result,
+        };
+        let (result, items) = detach_items(result);
+        if items.is_empty() {
+            self.late_items.remove(&task);
+        } else {
+            self.late_items.insert(task, items);
+        }
+        result
+    }
+
+    /// Adds the notes of the omissions that were found after planning.
+    pub(crate) fn add_late_notes(&self, notes: &mut Vec<String>) {
+        if let Some(plan) = self.plan.as_ref().filter(|_| !self.late_items.is_empty()) {
+            let mut inventory = plan.strategy.inventory.clone();
+            inventory.extend(self.late_items.values().flatten().cloned());
+            inventory.render_notes(notes);
+        }
+    }
+
+    fn lists_omissions(&self) -> bool {
+        self.plan.iter().any(|plan| plan.strategy.lists_omissions)
+    }
+
+    /// Fails if the source has gained an item whose omission needs acceptance. A cutover has its
+    /// own check, and a snapshot does not include later changes.
+    pub(super) fn require_accepted_omissions(&self) -> Result<(), Failure> {
+        if !self.lists_omissions() || self.is_cutting_over() || self.uses_snapshot() {
+            return Ok(());
+        }
+        self.settled_inventory().require_acceptance(&self.spec)
+    }
+
+    /// Adds the check of the inventory to the prechecks of a cutover to the target.
+    pub(crate) fn with_omissions_check(&self, mut result: TaskResult) -> TaskResult {
+        if let TaskResult::Checked(found) = &mut result
+            && self.lists_omissions()
+            && self.authority.is_source()
+        {
+            found.extend(self.settled_inventory().check(&self.spec));
+        }
+        result
+    }
+}

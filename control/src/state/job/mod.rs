@@ -1,0 +1,674 @@
+//! The replicated state of one job: its phase, partitions, tasks and expected servers, with
+//! in-memory indexes so that a leader tick need not scan every partition.
+
+mod change_address;
+mod change_options;
+mod early_work;
+mod end_and_resume;
+pub(super) mod ended_job_retention;
+mod inventory;
+mod lifecycle;
+pub(super) mod outage;
+pub(super) mod phase;
+mod ported_objects;
+mod reservation;
+mod rewrite_plan;
+mod sent_notifications;
+mod task_batches;
+mod task_creation;
+mod task_results;
+pub(super) mod task_state;
+mod throttle_reasons;
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use self::change_address::ChangedHosts;
+use self::early_work::EarlyWork;
+use self::rewrite_plan::RewritePlan;
+use self::task_state::{OpenTasks, set_membership};
+use super::cdc::recovery_state::{Resync, SourceFailover, SyncQueue};
+use super::copy::partition_state::PartitionSplit;
+use super::copy::snapshot_state::SnapshotState;
+use super::table::alterations::Alterations;
+use super::table::record::TableRecords;
+use super::{CutoverAttempt, Ending, Intent, Partition, PartitionStage, Phase, Task};
+use common::base::error_code::{Code, Failure};
+use common::base::id::{JobId, JobUid, Millis, PartitionNo, TableNo, TaskNo, WorkerId};
+use common::cdc::{Checkpoint, StartPosition, UnreplicatedTables};
+use common::cutover::Side;
+use common::plan::Plan;
+use common::protocol::lease::Epoch;
+use common::protocol::task::TaskKind;
+use common::row::digest::Digest;
+use common::schema::inventory::Item;
+use common::schema::server_identity::JobServers;
+use common::schema::{Catalog, WriteCounters};
+use common::spec::job::{JobSpec, JobSpecExtension, NotifyEvent};
+use common::throttle::{ThrottleRecord, ThrottleSettings};
+use common::verify::{DifferingRange, SchemaDifference, TableVerdict};
+
+/// The evidence that the copy is consistent despite possible writes to the source.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CopyConsistency {
+    /// Not checked yet.
+    #[default]
+    Open,
+    /// The source's write counters did not change during the copy.
+    Unmoved,
+    /// The write counters changed or are unavailable, but a second read of every table produced the
+    /// same digest.
+    Reread,
+    /// Consistency is unknown, which the user allowed with `--allow-changing-source`.
+    Waived,
+    /// Concurrent writes were replayed from the change log, up to the checkpoint in
+    /// [`Job::followed`].
+    Replayed,
+    /// The copy is of one consistent snapshot, after which the source may have been written to.
+    Snapshot,
+}
+
+/// The copy and verification totals of one table.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TableTotals {
+    pub partitions: u32,
+    pub committed: u32,
+    pub bytes: u64,
+    pub digest: Digest,
+    /// Whether the target's digest matched.
+    pub verified: bool,
+    /// Number of verification tasks for the table that have not finished.
+    #[serde(default)]
+    pub unread: u32,
+    /// The sum of the digests read so far from ranges sampled on the target; see `TargetRangeScan`.
+    #[serde(default)]
+    pub read_back: Digest,
+    pub indexed: bool,
+    /// Whether source and target differ only because the source was written to after the target's
+    /// checkpoint.
+    #[serde(default)]
+    pub written_since: bool,
+    /// Number of source rows that verification has read so far.
+    #[serde(default)]
+    pub rows_compared: u64,
+}
+
+/// The replicated state of one migration, verification or repair job.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Job {
+    pub uid: JobUid,
+    pub spec: JobSpec,
+    #[serde(default, skip_serializing_if = "JobSpecExtension::is_default")]
+    pub(crate) extension: JobSpecExtension,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) membership: Option<Membership>,
+    /// The job file's limits, while `sterna set` overrides them in `spec`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub declared_throttle: Option<Box<ThrottleSettings>>,
+    /// Incremented when the options or the plan change, which invalidates the workers' cached job
+    /// context.
+    #[serde(default)]
+    pub revision: u32,
+    pub phase: Phase,
+    pub intent: Intent,
+    pub ending: Option<Ending>,
+    pub failure: Option<Failure>,
+    /// The phase in which a failed job stopped and will resume.
+    pub failed_in: Option<Phase>,
+    /// The table whose work unit failed the job.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) failed_on: Option<TableNo>,
+    /// An ending whose cleanup failed. Some metadata may already be gone, so the job can only retry
+    /// that ending.
+    #[serde(default)]
+    pub unfinished: Option<Ending>,
+    pub submitted_at: Millis,
+    pub phase_since: Millis,
+    pub ended_at: Option<Millis>,
+    /// The inspected catalog, kept only until planning ends. Of a large catalog, this is only the
+    /// header; the state holds its pages separately.
+    pub catalog: Option<Box<Catalog>>,
+    #[serde(with = "shared")]
+    pub plan: Option<Arc<Plan>>,
+    pub mark: Option<WriteCounters>,
+    pub source_proof: CopyConsistency,
+    #[serde(default, skip_serializing_if = "SnapshotState::is_unused")]
+    pub(crate) snapshot: SnapshotState,
+    #[serde(default, skip_serializing_if = "EarlyWork::is_unused")]
+    pub(crate) early: EarlyWork,
+    /// The CDC start position, once the source retains its change log for the job.
+    #[serde(default)]
+    pub secured: Option<StartPosition>,
+    /// The checkpoint reported by the last finished CDC task, for display and verification. A new
+    /// task resumes from the checkpoint on the target instead.
+    #[serde(default)]
+    pub followed: Option<Checkpoint>,
+    #[serde(default, skip_serializing_if = "SourceFailover::is_unused")]
+    pub(crate) failover: SourceFailover,
+    #[serde(default, skip_serializing_if = "ChangedHosts::is_unused")]
+    pub(crate) changed_hosts: ChangedHosts,
+    /// The running or the most recent table sync.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) resync: Option<Box<Resync>>,
+    #[serde(default, skip_serializing_if = "SyncQueue::is_unused")]
+    pub(crate) sync_queue: Box<SyncQueue>,
+    #[serde(default, skip_serializing_if = "TableRecords::is_empty")]
+    pub(crate) tables: TableRecords,
+    #[serde(default, skip_serializing_if = "Alterations::is_unused")]
+    pub(crate) alterations: Box<Alterations>,
+    #[serde(default, skip_serializing_if = "RewritePlan::is_unused")]
+    pub(crate) rewrite: RewritePlan,
+    /// Whether the user has requested completion of a live job.
+    #[serde(default)]
+    pub complete: bool,
+    /// The tables that are not replicated, as reported by the last CDC task. The next task skips
+    /// them.
+    #[serde(default, skip_serializing_if = "UnreplicatedTables::is_empty")]
+    pub apart: UnreplicatedTables,
+    /// Patterns of the tables to reload once no other reload is running.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) to_reload: BTreeSet<String>,
+    /// Tables whose last reload failed permanently, with the failure.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub not_reloaded: BTreeMap<String, Failure>,
+    /// Number of reloads that have failed since the last successful one.
+    #[serde(default)]
+    pub(crate) reloads_failed: u32,
+    /// The active side, to which applications write.
+    #[serde(default, skip_serializing_if = "Side::is_source")]
+    pub authority: Side,
+    /// The most recent cutover attempt.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cutover: Option<Box<CutoverAttempt>>,
+    /// After a cutover, the job that replicates to the inactive side.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stream: Option<JobId>,
+    /// Messages about the cleanup that was abandoned on an unreachable server at completion.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub left: Vec<String>,
+    /// Whether replication is on hold until a cutover starts or resumes it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) waits: bool,
+    /// Whether the CDC task must write a checkpoint as soon as it is idle.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) closely: bool,
+    pub totals: Vec<TableTotals>,
+    /// The result for each table of a verification or repair job.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub verdicts: Vec<TableVerdict>,
+    /// The tables that workers have split for comparison, by the number of their first range.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) comparison_splits: BTreeMap<u32, (TableNo, common::schema::KeySample)>,
+    #[serde(default, skip_serializing_if = "NullDigests::is_empty")]
+    pub(crate) nulls: NullDigests,
+    /// The tables whose final comparison left out rows that the source had changed.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) unconfirmed: BTreeSet<TableNo>,
+    /// The worker that replayed changes last, and whether the comparisons must run there.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) replay_worker: Option<(WorkerId, bool)>,
+    /// The key ranges with differences, by range number.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub differing: BTreeMap<u32, DifferingRange>,
+    /// Schema changes made on the source since planning that the target lacks.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub changed: Vec<SchemaDifference>,
+    /// Notes from creating foreign keys and dropping tables, by table.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub noted: BTreeMap<TableNo, Vec<String>>,
+    /// The server instances that the job inspected, which every connection must reach.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) servers: Option<common::schema::server_identity::JobServers>,
+    /// Foreign keys that only the target had, and that a reload dropped.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) dropped_foreign_keys: Vec<String>,
+    /// The omissions that were found after planning, by the task that found them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) late_items: BTreeMap<String, Vec<Item>>,
+    /// Tables that the job has dropped on the target because they were dropped on the source.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub dropped: BTreeSet<TableNo>,
+    /// Tables that have not changed since before the copy, according to the source's write
+    /// counters.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub unmoved: BTreeSet<TableNo>,
+    /// The most recently recorded reasons for throttling the job.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub throttled: Option<ThrottleRecord>,
+    /// The conditions that the webhook has received, each with the time at which it was observed.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub notified: BTreeMap<NotifyEvent, Millis>,
+    /// See [`Job::current_outage`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) outage: Option<Box<outage::Outage>>,
+    /// Number of partitions that were copied again after a failure or a lost worker.
+    pub redone: u64,
+    /// The partition splits, in the order in which they were made.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) cuts: Vec<PartitionSplit>,
+    /// Set from the restore of a cluster snapshot until the job is known to match its databases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) restored: Option<RestoreStage>,
+    #[serde(default, skip_serializing_if = "CutoverEvidence::is_empty")]
+    pub(crate) cutover_evidence: CutoverEvidence,
+    pub(crate) partitions: Vec<Partition>,
+    pub(crate) tasks: Vec<Task>,
+    #[serde(skip)]
+    pub(crate) index: JobIndex,
+}
+
+/// The digests of each table's NULL counts, as the source counted them and as they were read back.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct NullDigests {
+    pub source: BTreeMap<TableNo, Digest>,
+    pub target: BTreeMap<TableNo, Digest>,
+}
+
+impl NullDigests {
+    fn is_empty(&self) -> bool {
+        self.source.is_empty() && self.target.is_empty()
+    }
+}
+
+/// The state that only the members of a group have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Membership {
+    /// Identifies one run of the group by the first job that was submitted for it.
+    pub run: JobId,
+    /// Whether the job has been admitted with its group, which may precede its own inspection.
+    pub is_admitted: bool,
+}
+
+/// In-memory indexes derived from a job. They are rebuilt after a Raft snapshot is loaded.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct JobIndex {
+    /// The table, class and buckets of each partition.
+    pub layout: Vec<(TableNo, u32, Vec<u32>)>,
+    /// The scheduling rank of each table, largest first. This leaves small work for the end, and
+    /// builds the largest table's key while others are copied.
+    pub table_ranks: Vec<u32>,
+    /// Waiting partitions and committing ones without an owner, ordered by earliest start time and
+    /// then by table rank.
+    pub waiting: BTreeSet<(Millis, u32, PartitionNo)>,
+    pub prepared: BTreeSet<PartitionNo>,
+    /// The (head, member) pairs of all groups that are not committed.
+    pub group_members: BTreeSet<(PartitionNo, PartitionNo)>,
+    pub tasks: OpenTasks,
+    /// Number of row differences stored across all ranges.
+    pub stored_differences: usize,
+    pub by_worker: BTreeMap<WorkerId, BTreeSet<PartitionNo>>,
+    pub in_flight: u32,
+    pub committed: u32,
+}
+
+impl JobIndex {
+    /// Returns the scheduling rank of a table. Work without a table ranks first.
+    fn rank_of(&self, table: Option<TableNo>) -> u32 {
+        let rank = table.and_then(|table| self.table_ranks.get(table.0 as usize));
+        rank.copied().unwrap_or_default()
+    }
+
+    /// Adds a task to the index or removes it, according to its current stage.
+    pub(crate) fn update_task(&mut self, no: TaskNo, task: &Task, add: bool) {
+        let rank = self.rank_of(task.kind.first_member().table());
+        self.tasks.update(no, task, rank, add);
+    }
+
+    /// Adds a partition to the index or removes it, according to its current stage.
+    pub(crate) fn update_partition(&mut self, no: PartitionNo, partition: &Partition, add: bool) {
+        let stage = &partition.stage;
+        match stage {
+            PartitionStage::Waiting | PartitionStage::Committing { worker: None, .. } => {
+                let table = self.layout.get(no.0 as usize).map(|(table, _, _)| *table);
+                let key = (partition.not_before, self.rank_of(table), no);
+                set_membership(&mut self.waiting, key, add);
+            }
+            PartitionStage::Grouped { head, .. } => {
+                set_membership(&mut self.group_members, (*head, no), add)
+            }
+            PartitionStage::Prepared { .. } => set_membership(&mut self.prepared, no, add),
+            PartitionStage::Committed { .. } => {
+                self.committed = if add {
+                    self.committed + 1
+                } else {
+                    self.committed - 1
+                };
+            }
+            PartitionStage::Leased { .. } | PartitionStage::Committing { .. } => {}
+        }
+        if let Some(worker) = stage.worker() {
+            self.in_flight = if add {
+                self.in_flight + 1
+            } else {
+                self.in_flight - 1
+            };
+            let set = self.by_worker.entry(worker).or_default();
+            set_membership(set, no, add);
+            if set.is_empty() {
+                self.by_worker.remove(&worker);
+            }
+        }
+    }
+}
+
+/// What this cluster has observed about a job's cutover. It does not survive a restore.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct CutoverEvidence {
+    /// The active side according to the databases, if a restored job is outdated and they show one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) observed_side: Option<Side>,
+    /// The worker that checks the hooks of the latest cutover attempt, and runs its steps.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) checked_worker: Option<WorkerId>,
+    /// For the stream of a recently verified member of a group, its share of the tables that the
+    /// write stop verifies again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) table_share: Option<usize>,
+}
+
+impl CutoverEvidence {
+    fn is_empty(&self) -> bool {
+        *self == CutoverEvidence::default()
+    }
+}
+
+/// The progress of a restored job's reconciliation.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum RestoreStage {
+    /// The records have not been read. `obstacle` is a reason, known in advance, why the job cannot continue.
+    Unchecked { obstacle: Option<String> },
+    /// The job cannot continue.
+    Outdated,
+}
+
+impl Job {
+    pub(crate) fn new(uid: JobUid, spec: JobSpec, at: Millis) -> Job {
+        Job {
+            uid,
+            spec,
+            extension: JobSpecExtension::default(),
+            membership: None,
+            declared_throttle: None,
+            revision: 0,
+            phase: Phase::Checking,
+            intent: Intent::Run,
+            ending: None,
+            failure: None,
+            failed_in: None,
+            failed_on: None,
+            unfinished: None,
+            submitted_at: at,
+            phase_since: at,
+            ended_at: None,
+            catalog: None,
+            plan: None,
+            mark: None,
+            source_proof: CopyConsistency::Open,
+            snapshot: SnapshotState::default(),
+            early: EarlyWork::default(),
+            secured: None,
+            followed: None,
+            failover: SourceFailover::default(),
+            changed_hosts: ChangedHosts::default(),
+            resync: None,
+            sync_queue: Box::default(),
+            tables: TableRecords::default(),
+            rewrite: RewritePlan::default(),
+            complete: false,
+            apart: UnreplicatedTables::default(),
+            to_reload: BTreeSet::new(),
+            not_reloaded: BTreeMap::new(),
+            reloads_failed: 0,
+            alterations: Box::default(),
+            authority: Side::Source,
+            cutover: None,
+            stream: None,
+            left: Vec::new(),
+            waits: false,
+            closely: false,
+            totals: Vec::new(),
+            verdicts: Vec::new(),
+            comparison_splits: BTreeMap::new(),
+            nulls: NullDigests::default(),
+            unconfirmed: BTreeSet::new(),
+            replay_worker: None,
+            differing: BTreeMap::new(),
+            changed: Vec::new(),
+            noted: BTreeMap::new(),
+            servers: None,
+            dropped_foreign_keys: Vec::new(),
+            late_items: BTreeMap::new(),
+            dropped: BTreeSet::new(),
+            unmoved: BTreeSet::new(),
+            throttled: None,
+            notified: BTreeMap::new(),
+            outage: None,
+            redone: 0,
+            cuts: Vec::new(),
+            restored: None,
+            cutover_evidence: CutoverEvidence::default(),
+            partitions: Vec::new(),
+            tasks: Vec::new(),
+            index: JobIndex::default(),
+        }
+    }
+
+    /// Returns the job for which this one reloads tables or replicates in reverse.
+    pub(crate) fn parent(&self) -> Option<JobId> {
+        let reloads = self.spec.reload.as_ref().map(|reload| reload.of);
+        reloads.or(self.spec.reverse.as_ref().map(|reverse| reverse.of))
+    }
+
+    pub fn partition(&self, no: PartitionNo) -> Option<&Partition> {
+        self.partitions.get(no.0 as usize)
+    }
+
+    pub fn partitions(&self) -> &[Partition] {
+        &self.partitions
+    }
+
+    pub fn task(&self, no: TaskNo) -> Option<&Task> {
+        self.tasks.get(no.0 as usize)
+    }
+
+    pub fn tasks(&self) -> impl Iterator<Item = (TaskNo, &Task)> {
+        (0u32..).map(TaskNo).zip(&self.tasks)
+    }
+
+    pub fn committed(&self) -> u32 {
+        self.index.committed
+    }
+
+    pub fn in_flight(&self) -> u32 {
+        self.index.in_flight
+    }
+
+    /// Returns whether the job is copying and has partitions that no worker holds.
+    pub(crate) fn has_waiting_partitions(&self) -> bool {
+        self.phase == Phase::Copying && self.ending.is_none() && !self.index.waiting.is_empty()
+    }
+
+    /// Returns the table that a partition belongs to.
+    pub fn table_of(&self, no: PartitionNo) -> Option<TableNo> {
+        self.index
+            .layout
+            .get(no.0 as usize)
+            .map(|(table, _, _)| *table)
+    }
+
+    /// Returns the partitions leased to `worker`, with their epochs.
+    pub fn partitions_of_worker(
+        &self,
+        worker: WorkerId,
+    ) -> impl Iterator<Item = (PartitionNo, Epoch)> + '_ {
+        let held = self.index.by_worker.get(&worker).into_iter().flatten();
+        held.map(|no| (*no, self.partitions[no.0 as usize].epoch))
+    }
+
+    /// Returns the tasks leased to `worker`, with their epochs.
+    pub fn tasks_of_worker(&self, worker: WorkerId) -> impl Iterator<Item = (TaskNo, Epoch)> + '_ {
+        let held = self.index.tasks.by_worker.get(&worker);
+        let held = held.into_iter().flatten();
+        held.map(|no| (*no, self.tasks[no.0 as usize].epoch))
+    }
+
+    /// The kinds of the tasks that occupy slots of `worker`.
+    pub(crate) fn tasks_in_slots(&self, worker: WorkerId) -> impl Iterator<Item = &TaskKind> {
+        let kinds = self
+            .tasks_of_worker(worker)
+            .map(|(no, _)| &self.tasks[no.0 as usize].kind);
+        kinds.filter(|kind| kind.takes_slot())
+    }
+
+    /// Returns the unassigned tasks, those of the largest tables first.
+    pub fn waiting_tasks(&self) -> impl Iterator<Item = (TaskNo, &Task)> {
+        { self.index.tasks.waiting.iter() }.map(|(_, no)| (*no, &self.tasks[no.0 as usize]))
+    }
+
+    /// Returns the rank and number of the first eligible waiting task that follows `after`, and the
+    /// task. An ineligible task hides the later ones with the same demand, which are not visited.
+    pub(crate) fn next_waiting_task(
+        &self,
+        after: Option<(u32, TaskNo)>,
+        is_eligible: impl Fn(TaskNo, &Task) -> bool,
+    ) -> Option<(u32, TaskNo, &Task)> {
+        let heads = self.index.tasks.queue_heads(after);
+        let eligible = heads.filter(|(_, no)| is_eligible(*no, &self.tasks[no.0 as usize]));
+        let (rank, no) = eligible.min()?;
+        Some((rank, no, &self.tasks[no.0 as usize]))
+    }
+
+    /// Returns the tasks that are leased to a worker.
+    pub fn leased_tasks(&self) -> impl Iterator<Item = (TaskNo, &Task)> {
+        { self.index.tasks.by_worker.values().flatten() }
+            .map(|no| (*no, &self.tasks[no.0 as usize]))
+    }
+
+    /// Sets a partition's stage and updates the indexes.
+    pub(crate) fn set_partition_stage(
+        &mut self,
+        no: PartitionNo,
+        stage: PartitionStage,
+        not_before: Millis,
+    ) {
+        let partition = &mut self.partitions[no.0 as usize];
+        self.index.update_partition(no, partition, false);
+        partition.stage = stage;
+        partition.not_before = not_before;
+        self.index.update_partition(no, partition, true);
+    }
+
+    fn rank_tables(&self) -> Vec<u32> {
+        let tables = self.plan.iter().flat_map(|plan| &plan.tables).enumerate();
+        // Tables that alone keep a snapshot open come first.
+        let priority = |plan: &common::plan::TablePlan| {
+            let holds_snapshot = plan.split.needs_snapshot() && !self.uses_snapshot();
+            Reverse((holds_snapshot, plan.source.bytes_estimate))
+        };
+        let mut order: Vec<_> = tables
+            .map(|(table, plan)| (priority(plan), table))
+            .collect();
+        order.sort_unstable();
+        let mut ranks = vec![0; order.len()];
+        for (rank, (_, table)) in (0..).zip(order) {
+            ranks[table] = rank;
+        }
+        ranks
+    }
+
+    /// Rebuilds the in-memory indexes.
+    pub(crate) fn reindex(&mut self) {
+        let mut index = JobIndex {
+            layout: self.partition_layout(),
+            table_ranks: self.rank_tables(),
+            ..JobIndex::default()
+        };
+        for (no, partition) in (0u32..).map(PartitionNo).zip(&self.partitions) {
+            index.update_partition(no, partition, true);
+        }
+        for (no, task) in self.tasks() {
+            index.update_task(no, task, true);
+        }
+        index.stored_differences = { self.differing.values() }
+            .map(|range| range.listed.len())
+            .sum();
+        self.index = index;
+    }
+}
+
+mod shared {
+    use std::sync::Arc;
+
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    use common::plan::Plan;
+
+    pub fn serialize<S: Serializer>(plan: &Option<Arc<Plan>>, s: S) -> Result<S::Ok, S::Error> {
+        plan.as_deref().serialize(s)
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(d: D) -> Result<Option<Arc<Plan>>, D::Error> {
+        Ok(Option::<Plan>::deserialize(d)?.map(Arc::new))
+    }
+}
+
+impl Job {
+    /// Returns the number of rows that the target's ledger must have once the copy is complete. A
+    /// resync restores lost rows without their ledger rows.
+    pub fn ledger_rows(&self) -> u32 {
+        match &self.resync {
+            Some(sync) if !sync.keeps_ledger => 0,
+            _ => self.partitions.len() as u32,
+        }
+    }
+
+    /// Returns the servers that the job's connections must reach. Returns `None` after a cutover,
+    /// when only the reverse replication job moves rows.
+    pub fn expected_servers(&self) -> Option<JobServers> {
+        self.servers
+            .clone()
+            .filter(|_| self.phase != Phase::CutOver)
+    }
+
+    /// Makes the workers discard the servers that they pinned before the cutover. The commit point
+    /// does not, because fetching the plan again would prolong the write stop.
+    pub(crate) fn expire_server_pins(&mut self) {
+        self.revision += u32::from(self.phase == Phase::CutOver);
+    }
+
+    /// Accepts a new target server when the job continues after `failure`. The ledger and
+    /// checkpoint are committed with the rows, so they show what that server lacks.
+    pub(crate) fn accept_new_target(&mut self, failure: &Failure) {
+        if failure.code == Code::TargetOther
+            && !self.has_unverifiable_rewrites()
+            && self.spec.purpose.is_migration()
+            && let Some(servers) = &mut self.servers
+        {
+            servers.target = None;
+            self.revision += 1;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use common::spec::job::Endpoint;
+
+    #[test]
+    fn the_largest_of_a_thousand_tables_comes_first() {
+        let (source, target) = (Endpoint::new("sqlite:a"), Endpoint::new("sqlite:b"));
+        let spec = JobSpec::new("shop", source, target);
+        let mut job = Job::new(JobUid("0".repeat(32)), spec, Millis(0));
+        job.index.table_ranks = (0..1_000).rev().collect();
+        for table in (0..1_000).map(TableNo) {
+            job.add_task(TaskKind::Index { table });
+        }
+        let first = job.waiting_tasks().next();
+        assert_eq!(first.map(|(no, _)| no), Some(TaskNo(999)));
+    }
+}

@@ -1,0 +1,239 @@
+//! The two passes of a resync, adoption or repair. The first compares every part and writes nothing.
+//! The second rewrites the parts that differ, once their deletions are known to be within the limit.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::state::table::record::SyncEvent;
+use crate::state::{Job, Phase};
+use common::base::error_code::Failure;
+use common::base::id::TableNo;
+use common::cdc::StaleCause;
+use common::protocol::context_extension::RewriteStage;
+use common::protocol::task::{TaskKind, TaskResult};
+use common::spec::job::{JobPurpose, RewritePreview};
+use common::verify::deletion_limit::{self, PlannedChanges};
+
+/// The number of notes about saved rows, of which each worker host contributes one.
+const NOTES_MAX: usize = 256;
+
+/// What the first pass has found.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct RewritePlan {
+    /// Whether the job started the resync itself.
+    pub is_automatic: bool,
+    is_approved: bool,
+    /// Whether the repairs of the job's adoption have ended, so that later resyncs rely on lineage.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_adopted: bool,
+    /// The compared parts that await the second pass, by lane or range number.
+    differing: BTreeMap<u32, (TableNo, PlannedChanges)>,
+    /// Where the workers have saved rows, in this or an earlier resync.
+    notes: BTreeSet<String>,
+}
+
+impl RewritePlan {
+    pub fn is_unused(&self) -> bool {
+        *self == RewritePlan::default()
+    }
+
+    pub fn awaits_rewrite(&self, part: u32) -> bool {
+        self.differing.contains_key(&part)
+    }
+
+    pub fn forget_part(&mut self, part: u32) {
+        self.differing.remove(&part);
+    }
+
+    pub fn add_notes(&mut self, notes: &[String]) {
+        if self.notes.len() < NOTES_MAX {
+            self.notes.extend(notes.iter().cloned());
+        }
+    }
+}
+
+impl Job {
+    /// Forgets the first pass.
+    pub(crate) fn restart_rewrite(&mut self) {
+        self.tables.record_all(SyncEvent::ComparisonDiscarded);
+        self.rewrite = RewritePlan {
+            has_adopted: self.rewrite.has_adopted,
+            notes: std::mem::take(&mut self.rewrite.notes),
+            ..RewritePlan::default()
+        };
+    }
+
+    pub(crate) fn rewrite_stage(&self) -> RewriteStage {
+        // The automatic resync of an older job may start during a rolling upgrade.
+        let is_older = self
+            .plan
+            .iter()
+            .any(|plan| !plan.strategy.plans_automatic_resyncs);
+        if self.rewrite.is_automatic && is_older {
+            RewriteStage::Unplanned
+        } else if self.rewrite.is_approved || self.rewrite_overrides().allow_mass_delete {
+            RewriteStage::Approved
+        } else {
+            RewriteStage::Comparing
+        }
+    }
+
+    /// Records what a part's task reports besides its result; see [`RewriteStage`]. Returns the
+    /// result, or `None` if the part awaits the second pass. Other tasks' results pass through.
+    pub(crate) fn record_rewrite_report(
+        &mut self,
+        kind: &TaskKind,
+        result: TaskResult,
+    ) -> Option<TaskResult> {
+        if let (TaskKind::Join(_), TaskResult::Batch(reports)) = (kind, &result)
+            && let [TaskResult::Noted(notes), last @ TaskResult::Followed(_)] = reports.as_slice()
+        {
+            self.rewrite.add_notes(notes);
+            return Some(last.clone());
+        }
+        let part = match kind {
+            TaskKind::Repair { range, .. } => {
+                self.table_of_range(*range).map(|table| (*range, table))
+            }
+            _ => kind.resync_part().map(|part| (part.lane, part.table)),
+        };
+        let Some((part, table)) = part else {
+            return Some(result);
+        };
+        let plan = &mut self.rewrite;
+        let reports = match &result {
+            TaskResult::Batch(reports) => reports.as_slice(),
+            result => std::slice::from_ref(result),
+        };
+        let (last, earlier) = match reports {
+            [TaskResult::Examined(found)] => {
+                let changes = PlannedChanges::new(found.at_target.rows, &found.counts);
+                plan.differing.insert(part, (table, changes));
+                return None;
+            }
+            [
+                earlier @ ..,
+                last @ (TaskResult::Repaired(_) | TaskResult::Recovered(_) | TaskResult::Cut(_)),
+            ] => (last, earlier),
+            _ => return Some(result),
+        };
+        match earlier {
+            [TaskResult::Examined(found)] => {
+                let changes = PlannedChanges::new(found.at_target.rows, &found.counts);
+                self.tables.record(table, SyncEvent::Compared(changes));
+            }
+            [TaskResult::Noted(notes)] => plan.add_notes(notes),
+            _ => {}
+        }
+        plan.differing.remove(&part);
+        Some(last.clone())
+    }
+
+    /// Approves the second pass if the first is complete, and returns whether it did. Call it when
+    /// no task is running.
+    pub(crate) fn review_rewrite(&mut self) -> Result<bool, Failure> {
+        let rewrite = &self.rewrite;
+        let is_due = !rewrite.is_approved
+            && !rewrite.differing.is_empty()
+            && self
+                .pending_resync_parts()
+                .all(|part| rewrite.awaits_rewrite(part.lane));
+        if !is_due {
+            return Ok(false);
+        }
+        let mut totals: BTreeMap<_, _> = self.tables.having(|it| it.equal_parts).collect();
+        for (table, changes) in rewrite.differing.values() {
+            totals.entry(*table).or_default().merge(*changes);
+        }
+        totals.retain(|table, _| self.limits_deletions(*table));
+        let verdict = self.check_deletions(totals);
+        if self.is_resyncing() {
+            // The parts stay pending, so a resumed job compares them again.
+            self.rewrite.differing.clear();
+        }
+        verdict?;
+        self.rewrite.is_approved = true;
+        self.revision += 1;
+        if self.phase == Phase::Repairing && !self.is_resyncing() {
+            self.add_range_tasks();
+        }
+        Ok(true)
+    }
+
+    /// Makes a failed job compare its remaining parts again, because either side may have changed.
+    pub(crate) fn withdraw_rewrite_approval(&mut self) {
+        if std::mem::take(&mut self.rewrite.is_approved) {
+            self.revision += 1;
+        }
+    }
+
+    fn limits_deletions(&self, table: TableNo) -> bool {
+        let cause = self.sync_cause(table);
+        !self.skips_table(table)
+            && match cause {
+                // The rows of a table that is not replicated may all have changed since its copy.
+                Some(StaleCause::LostPosition) if !self.spec.adopt || self.rewrite.has_adopted => {
+                    self.plan.iter().all(|plan| !plan.is_deferred(table))
+                }
+                cause => cause.is_none_or(StaleCause::needs_safeguards),
+            }
+    }
+
+    fn check_deletions(
+        &self,
+        totals: impl IntoIterator<Item = (TableNo, PlannedChanges)>,
+    ) -> Result<(), Failure> {
+        match &self.plan {
+            Some(plan) if !self.rewrite_overrides().allow_mass_delete => {
+                let totals = BTreeMap::from_iter(totals);
+                let is_repair = matches!(self.spec.purpose, JobPurpose::Repair(_));
+                let tables = (0u32..).map(TableNo).zip(&plan.tables).map(|(no, table)| {
+                    let mut changes = totals.get(&no).copied().unwrap_or_default();
+                    let cause = self.sync_cause(no);
+                    if is_repair || cause == Some(StaleCause::Requested) {
+                        changes = changes.of_some_ranges(table);
+                    }
+                    (table, changes)
+                });
+                deletion_limit::check(&self.spec, tables.clone())?;
+                let is_preview = self.extension.preview == Some(RewritePreview::Adoption);
+                if is_preview || (self.spec.adopt && !self.rewrite.has_adopted) {
+                    deletion_limit::check_adoption(&self.spec, tables)?;
+                }
+                Ok(())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns where rows were saved or, for a dry run, why the real run would stop.
+    pub(crate) fn rewrite_notes(&self) -> Vec<String> {
+        let is_repair = matches!(self.spec.purpose, JobPurpose::Repair(_));
+        let is_dry_run = self.extension.preview.is_some() || (is_repair && self.only_reads());
+        if !is_dry_run {
+            return self.rewrite.notes.iter().cloned().collect();
+        }
+        let totals = self.verdicts.iter().map(|verdict| {
+            let mut counts = verdict.counts;
+            if is_repair {
+                (counts.extra, counts.missing) = (verdict.deleted, verdict.inserted);
+            }
+            PlannedChanges::new(verdict.at_target.rows, &counts)
+        });
+        let refusal = self.check_deletions((0..).map(TableNo).zip(totals)).err();
+        let mut notes = Vec::from_iter(
+            refusal.map(|it| format!("{}; this requires --allow-mass-delete", it.what)),
+        );
+        if matches!(self.extension.preview, Some(RewritePreview::Resync(_))) {
+            let altered = self.changed.iter().filter(|it| it.kind == "column");
+            let altered = BTreeSet::from_iter(altered.map(|it| &it.object));
+            notes.extend(altered.into_iter().map(|table| format!(
+                "the columns of {table} differ; if the source has altered the table, the resync needs a \
+                 reload, which drops the columns that only the target has"
+            )));
+        }
+        notes
+    }
+}

@@ -1,0 +1,338 @@
+//! The replicated state machine, which changes only by applying Raft log entries.
+//!
+//! Applying an entry is deterministic and total: every coordinator gets the same result, a rejected
+//! command changes nothing, and no command panics. Time comes from the entry. There are no side
+//! effects to lose, because all pending work is derived from the state.
+
+mod access;
+mod cdc;
+mod command;
+mod copy;
+mod cutover;
+mod event;
+mod extension;
+mod group;
+mod invariants;
+mod job;
+mod restore;
+mod staged_pages;
+mod table;
+mod verify;
+mod worker_membership;
+
+use std::collections::{BTreeMap, VecDeque};
+
+use serde::{Deserialize, Serialize};
+
+pub use self::cdc::recovery_state::{ResyncStatus, ResyncStep};
+pub use self::command::{
+    Applied, Command, Entry, Intent, OperatorRequest, PlanAttempt, Rejected, SwitchRequest,
+};
+pub(crate) use self::copy::partition_split::PartitionExtent;
+pub use self::copy::partition_state::{DecidedTransaction, Partition, PartitionStage};
+pub use self::cutover::attempt::{CutoverAttempt, CutoverStep};
+pub use self::cutover::{downtime_exceeded, with_failback_remedy};
+pub use self::event::{Event, EventKind};
+pub use self::invariants::Violation;
+pub use self::job::ended_job_retention::RetiredJob;
+pub use self::job::outage::Outage;
+pub use self::job::phase::{Ending, Phase};
+pub use self::job::task_state::{Task, TaskStage};
+pub use self::job::{CopyConsistency, Job, TableTotals};
+use self::staged_pages::{StagedCatalog, StagedPlan};
+pub use self::table::alterations::TableChangeCounts;
+pub use self::table::{TableState, TableStatus};
+pub use self::verify::repair_owner::RepairOwner;
+pub use self::worker_membership::Worker;
+use common::access::{AuditRecord, Credentials, CredentialsExtension};
+use common::base::id::{JobId, Millis, PartitionNo, TaskNo, WorkerId};
+use common::base::limits::EVENTS_MAX;
+use common::protocol::messages::WorkerHello;
+
+/// Maximum total number of partitions, ranges, tables and workers at which the state can be cloned
+/// in well under a millisecond.
+const DRAFT_MAX: usize = 4_096;
+
+/// The cluster's replicated state: its jobs, workers and recent events.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct State {
+    jobs: BTreeMap<JobId, Job>,
+    /// Completed migrations that were evicted from `jobs`, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    retired: BTreeMap<String, RetiredJob>,
+    /// The members of each completed group that was evicted, the primary first.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    retired_groups: BTreeMap<String, Vec<JobId>>,
+    /// The pages of large catalogs and plans, kept until planning ends.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    staged_catalogs: BTreeMap<JobId, StagedCatalog>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    staged_plans: BTreeMap<JobId, StagedPlan>,
+    workers: BTreeMap<WorkerId, Worker>,
+    /// An index of the workers by their unique names.
+    #[serde(skip)]
+    names: BTreeMap<String, WorkerId>,
+    next_job: u64,
+    next_worker: u32,
+    /// The time of the last entry. It never decreases, even if the leader's clock does.
+    now: Millis,
+    events: VecDeque<Event>,
+    next_event: u64,
+    #[serde(default, skip_serializing_if = "Credentials::is_empty")]
+    credentials: Credentials,
+    #[serde(default, skip_serializing_if = "CredentialsExtension::is_empty")]
+    credentials_extension: CredentialsExtension,
+    #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
+    audit_log: VecDeque<AuditRecord>,
+}
+
+impl State {
+    /// Applies the commands of `entry`, and returns the result of each, in order.
+    pub fn apply_entry(&mut self, entry: Entry) -> Vec<Result<Applied, Rejected>> {
+        self.now = self.now.max(entry.at);
+        entry
+            .commands
+            .into_iter()
+            .map(|command| {
+                self.apply(command).inspect(|_| {
+                    self.advance_groups();
+                    self.step_snapshots();
+                    self.interrupt_cdc_for_syncs();
+                    self.settle_unverified_tables();
+                    self.discard_unused_pages();
+                })
+            })
+            .collect()
+    }
+
+    /// Applies one command at the time of the current entry.
+    #[rustfmt::skip]
+    fn apply(&mut self, command: Command) -> Result<Applied, Rejected> {
+        match command {
+            Command::SubmitJob { uid, spec } => {
+                self.submit_single_job(uid, *spec, Default::default())
+            }
+            Command::AmendJob { job, spec, before } => self.amend(job, *spec, before.as_deref()),
+            Command::NoteThrottled { job, reasons } => self.record_throttling(job, reasons),
+            Command::RecordNotified { job, event, at } => self.record_notified(job, event, at),
+            Command::SetIntent { job, intent } => self.request_intent(job, intent),
+            Command::Operator(request) => self.apply_operator_request(request),
+            Command::Complete { job, lift } => self.complete_members(job, lift),
+            Command::CutOver { job, to, dry_run } => self.start_cutover(job, to, dry_run, None),
+            Command::Switch(request) => self.start_switch(request),
+            Command::StoppedByHand { job } => self.confirm_manual_stop(job),
+            Command::StopWrites { job, round } => self.stop_writes(job, round),
+            Command::SwitchAuthority { job, round } => self.switch_active_side(job, round),
+            Command::AbortCutover { job, round, failure } => {
+                self.abort_cutover(job, round, failure)
+            }
+            Command::Reload { job, tables } => self.request_reload(job, tables),
+            Command::Resync { job, overrides } => self.request_resync_with(job, overrides),
+            Command::SyncTables { job, request } => self.request_sync(job, request),
+            Command::SubmitExtendedJob { uid, spec, extension } => {
+                self.submit_single_job(uid, *spec, *extension)
+            }
+            Command::SubmitGroup { members } => self.submit_group(members),
+            Command::SetGroupIntent { name, intent } => self.set_group_intent(&name, intent),
+            Command::SetGroupThrottle { name, throttle, before } => {
+                self.set_group_throttle(&name, &throttle, before.as_deref())
+            }
+            Command::ResyncGroup { name, overrides } => self.resync_group(&name, overrides),
+            Command::ReloadGroup { name, tables } => self.reload_group(&name, &tables),
+            Command::RegisterWorker(hello) => self.register_worker(hello),
+            Command::LoseWorker { worker, reason } => self.lose_worker(worker, reason),
+            Command::DrainWorker { worker, drain } => self.drain_worker(worker, drain),
+            Command::AssignPartition { job, partition, worker } => {
+                self.assign_partition(job, partition, worker)
+            }
+            Command::CutPartition { job, partition, kept } => {
+                self.split_partition(job, partition, kept)
+            }
+            Command::AssignTask { job, task, worker } => self.assign_task(job, task, worker),
+            Command::RecordPrepared { lease, loaded } => {
+                self.record_prepared(lease, &[loaded], None)
+            }
+            Command::RecordGroupPrepared { lease, loads } => {
+                self.record_prepared(lease, &loads, None)
+            }
+            Command::RecordPreparedAt { lease, loads, position } => {
+                self.record_prepared(lease, &loads, Some(position))
+            }
+            Command::Decide { job, partition, epoch, decision } => {
+                self.decide(job, partition, epoch, decision)
+            }
+            Command::RecordCommitted { lease, committed } => {
+                self.record_committed(lease, committed)
+            }
+            Command::RecordFailed { lease, class, failure } => {
+                self.record_failed(lease, class, failure)
+            }
+            Command::RecordOutage { lease, failure } => self.record_outage(lease, failure),
+            Command::RecordSourceChanged { lease, failure } => self.start_failover(lease, failure),
+            Command::Release { lease } => self.release(lease),
+            Command::RecordTask { lease, result } => self.record_task(lease, result),
+            Command::AdoptPlan { job, plan } => self.adopt_plan(job, plan),
+            Command::StageCatalogPage { lease, index, page } => {
+                self.stage_catalog_page(lease, index, page)
+            }
+            Command::StagePlanPage { attempt, index, page } => {
+                self.stage_plan_page(attempt, index, page)
+            }
+            Command::AdoptStagedPlan { attempt, pages, header } => {
+                self.adopt_staged_plan(attempt, pages, header)
+            }
+            Command::RefusePlan { job, failure } => self.refuse_plan(job, failure),
+        }
+    }
+
+    fn request_intent(&mut self, id: JobId, intent: Intent) -> Result<Applied, Rejected> {
+        self.check_intent_allowed(id, intent)?;
+        self.set_intent(id, intent)
+    }
+
+    fn apply_operator_request(&mut self, request: OperatorRequest) -> Result<Applied, Rejected> {
+        match request {
+            OperatorRequest::CreateToken { name, token } => self.create_token(name, token)?,
+            OperatorRequest::RevokeToken { name } => self.revoke_token(&name)?,
+            OperatorRequest::RevokeUser { name } => self.revoke_user(name),
+            OperatorRequest::RevokeCertificate { serial } => {
+                self.credentials.revoked_serials.insert(serial);
+            }
+            OperatorRequest::DeleteJob { name, force } => {
+                return self.delete_job_or_group(&name, force);
+            }
+        }
+        Ok(Applied::Done)
+    }
+
+    /// Returns a copy of the state, without events, for trying out commands. Returns `None` if
+    /// cloning would take longer than committing a log entry.
+    pub fn draft(&self) -> Option<State> {
+        let size = |job: &Job| {
+            // A verification or repair job has one task per range instead of partitions.
+            let parts = if job.spec.purpose.is_migration() {
+                job.partitions().len()
+            } else {
+                job.tasks.len()
+            };
+            parts + job.totals.len()
+        };
+        let size: usize = self.jobs.values().map(size).sum();
+        (size + self.workers.len() <= DRAFT_MAX).then(|| State {
+            jobs: self.jobs.clone(),
+            // No command that a draft must predict depends on retired jobs.
+            retired: BTreeMap::new(),
+            retired_groups: BTreeMap::new(),
+            staged_catalogs: self.staged_catalogs.clone(),
+            staged_plans: self.staged_plans.clone(),
+            workers: self.workers.clone(),
+            names: self.names.clone(),
+            next_job: self.next_job,
+            next_worker: self.next_worker,
+            now: self.now,
+            events: VecDeque::new(),
+            next_event: self.next_event,
+            credentials: self.credentials.clone(),
+            credentials_extension: self.credentials_extension.clone(),
+            audit_log: VecDeque::new(),
+        })
+    }
+
+    /// Rebuilds the in-memory indexes. Call this after deserializing a snapshot.
+    pub fn reindex(&mut self) {
+        self.jobs.values_mut().for_each(Job::reindex);
+        self.names = self.index_worker_names();
+    }
+
+    fn index_worker_names(&self) -> BTreeMap<String, WorkerId> {
+        let named = |(id, worker): (WorkerId, &Worker)| (worker.hello.name.clone(), id);
+        self.workers().map(named).collect()
+    }
+
+    pub fn now(&self) -> Millis {
+        self.now
+    }
+
+    pub fn jobs(&self) -> impl Iterator<Item = (JobId, &Job)> {
+        self.jobs.iter().map(|(id, job)| (*id, job))
+    }
+
+    /// Returns the jobs that have not ended.
+    pub fn active_jobs(&self) -> impl Iterator<Item = (JobId, &Job)> {
+        self.jobs().filter(|(_, job)| !job.phase.is_ended())
+    }
+
+    pub fn job(&self, id: JobId) -> Option<&Job> {
+        self.jobs.get(&id)
+    }
+
+    /// Returns the most recent job with this name.
+    pub fn job_named(&self, name: &str) -> Option<(JobId, &Job)> {
+        self.jobs
+            .iter()
+            .rev()
+            .find(|(_, job)| job.spec.name == name)
+            .map(|(id, job)| (*id, job))
+    }
+
+    pub fn workers(&self) -> impl Iterator<Item = (WorkerId, &Worker)> {
+        self.workers.iter().map(|(id, worker)| (*id, worker))
+    }
+
+    pub fn worker(&self, id: WorkerId) -> Option<&Worker> {
+        self.workers.get(&id)
+    }
+
+    /// Returns the id of the worker process that sent `hello`, if it is registered.
+    pub fn worker_of(&self, hello: &WorkerHello) -> Option<WorkerId> {
+        let id = *self.names.get(&hello.name)?;
+        let worker = self.workers.get(&id)?;
+        (worker.hello.incarnation == hello.incarnation).then_some(id)
+    }
+
+    /// Returns the total number of slots of all workers that are not draining.
+    pub fn slots(&self) -> u32 {
+        self.workers
+            .values()
+            .filter(|w| !w.draining)
+            .map(|w| w.hello.slots)
+            .sum()
+    }
+
+    /// Returns the events after `seq`, oldest first.
+    pub fn events_after(&self, seq: u64) -> impl DoubleEndedIterator<Item = &Event> {
+        let first = self.events.partition_point(|event| event.seq <= seq);
+        self.events.range(first..)
+    }
+
+    pub(crate) fn job_mut(&mut self, id: JobId) -> Result<&mut Job, Rejected> {
+        self.jobs.get_mut(&id).ok_or(Rejected::UnknownJob(id))
+    }
+
+    pub(crate) fn existing_job(&mut self, id: JobId) -> &mut Job {
+        let job = self.jobs.get_mut(&id);
+        job.expect("the caller checked that the job exists")
+    }
+
+    pub(crate) fn log(&mut self, job: Option<JobId>, kind: EventKind) {
+        self.next_event += 1;
+        self.events.push_back(Event {
+            seq: self.next_event,
+            at: self.now,
+            job,
+            kind,
+        });
+        if self.events.len() > EVENTS_MAX {
+            self.events.pop_front();
+        }
+    }
+}
+
+/// Formats the name of a work unit for an event.
+pub(crate) fn unit_name(partition: Option<PartitionNo>, task: Option<TaskNo>) -> String {
+    match (partition, task) {
+        (Some(no), _) => no.to_string(),
+        (_, Some(no)) => no.to_string(),
+        _ => String::new(),
+    }
+}

@@ -1,0 +1,230 @@
+//! The lifecycle of a table, and the sync that makes a target table match the source again.
+//!
+//! [`TableState`] is computed here and nowhere else. Its inputs are the table's suspension in the
+//! checkpoint, whose format is released, and the table's record.
+
+pub(super) mod alterations;
+mod altered_tables;
+mod dropped_tables;
+mod final_sync;
+pub(super) mod record;
+pub(super) mod resync;
+mod stale_causes;
+mod suspended_tables;
+mod sync;
+mod sync_parts;
+mod sync_queue;
+pub(super) mod transition;
+mod unfit_values;
+mod unverified_tables;
+
+use crate::state::{Job, Phase, State};
+use common::base::id::{JobId, TableNo};
+use common::cdc::StaleCause;
+
+/// The state of one table of a migration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TableState {
+    Copying,
+    /// The rows are copied, and the changes made meanwhile are not all applied.
+    CatchingUp,
+    Streaming,
+    /// The table awaits a sync.
+    Stale(StaleCause),
+    Syncing(StaleCause),
+    /// The table's changes are skipped until it is reloaded.
+    Suspended,
+    Reloading,
+    /// The source created the table after planning, and it is not being copied yet.
+    New,
+    /// The change log does not cover the table, so it is synced when writes stop.
+    Deferred,
+    /// The rows are copied, and the job does not replicate changes, or no longer does.
+    Copied,
+    /// The table was dropped on the source.
+    Dropped,
+    /// The table was excluded after planning.
+    Excluded,
+    /// Changes are applied, but a schema change may have left other values, and the job cannot sync
+    /// the table. It awaits a verification.
+    Unverified,
+}
+
+impl TableState {
+    pub fn name(self) -> &'static str {
+        match self {
+            TableState::Copying => "copying",
+            TableState::CatchingUp => "catching_up",
+            TableState::Streaming => "streaming",
+            TableState::Stale(_) => "stale",
+            TableState::Syncing(_) => "syncing",
+            TableState::Suspended => "suspended",
+            TableState::Reloading => "reloading",
+            TableState::New => "new",
+            TableState::Deferred => "deferred",
+            TableState::Copied => "copied",
+            TableState::Dropped => "dropped",
+            TableState::Excluded => "excluded",
+            TableState::Unverified => "unverified",
+        }
+    }
+
+    /// Returns whether a job with such a table can be in sync and can be cut over.
+    pub fn is_in_sync(self) -> bool {
+        matches!(
+            self,
+            Self::Streaming | Self::Deferred | Self::Copied | Self::Dropped | Self::Excluded
+        )
+    }
+}
+
+/// A table with its state.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TableStatus {
+    /// `None` for a table that is not in the plan yet.
+    pub no: Option<TableNo>,
+    /// The full name of the source table.
+    pub name: String,
+    pub state: TableState,
+    /// Why the table is not replicated, or why its last reload failed.
+    pub reason: Option<String>,
+}
+
+impl State {
+    /// Returns the planned tables of a job in order, followed by the new ones.
+    pub fn table_states(&self, id: JobId) -> Vec<TableStatus> {
+        let Some(job) = self.job(id) else {
+            return Vec::new();
+        };
+        let reload = self.reload_of(id).map(|(_, reload)| reload);
+        let mut reloaded = reload
+            .map(|it| job.tables_reloaded_by(it))
+            .unwrap_or_default();
+        // Until they are inspected, added tables are known only by their patterns.
+        if let Some(reload) = reload.filter(|it| reloaded.is_empty() && it.ending.is_none()) {
+            reloaded.extend(reload.spec.include.iter().cloned());
+        }
+        let mut new = &job.apart.newcomers | &reloaded;
+        let status = |no: Option<TableNo>, name: String, state: TableState| {
+            let is_gone = matches!(state, TableState::Dropped | TableState::Excluded);
+            let is_reloading = !is_gone && reloaded.contains(&name);
+            let suspension = no.and_then(|no| job.apart.aside.get(&no));
+            let failed = job.not_reloaded.get(&name).map(|it| &it.what);
+            TableStatus {
+                no,
+                state: if is_reloading {
+                    TableState::Reloading
+                } else {
+                    state
+                },
+                reason: failed.or(suspension.map(|it| &it.why)).cloned(),
+                name,
+            }
+        };
+        let (mut all, synced_last) = (Vec::new(), job.final_sync_tables());
+        let planned = job.plan.iter().flat_map(|plan| &plan.tables);
+        for (no, table) in (0u32..).map(TableNo).zip(planned) {
+            let name = table.source.full_name();
+            let state = match job.table_state(no) {
+                // The log lacks some cascades to this table.
+                TableState::Streaming if synced_last.contains(&no) => TableState::Deferred,
+                state => state,
+            };
+            // A dropped table may have been created again.
+            if state != TableState::Dropped {
+                new.remove(&name);
+            }
+            all.push(status(Some(no), name, state));
+        }
+        all.extend(
+            new.into_iter()
+                .map(|name| status(None, name, TableState::New)),
+        );
+        all
+    }
+
+    /// Names the first of the [`State::unsynced_tables`], if there are any.
+    pub(crate) fn describe_unsynced_tables(&self, id: JobId) -> Option<String> {
+        const NAMES_MAX: usize = 5;
+        let tables = self.unsynced_tables(id);
+        let shown = tables.iter().take(NAMES_MAX);
+        let mut names =
+            Vec::from_iter(shown.map(|it| format!("{} ({})", it.name, it.state.name())));
+        if tables.len() > NAMES_MAX {
+            names.push(format!("and {} more", tables.len() - NAMES_MAX));
+        }
+        (!names.is_empty()).then(|| format!("unsynchronized tables: {}", names.join(", ")))
+    }
+
+    /// Returns the tables that keep a job from being in sync.
+    pub fn unsynced_tables(&self, id: JobId) -> Vec<TableStatus> {
+        let mut tables = self.table_states(id);
+        tables.retain(|table| !table.state.is_in_sync());
+        tables
+    }
+}
+
+impl Job {
+    /// Returns the state of a planned table. A reload is another job, so only
+    /// [`State::table_states`] shows it.
+    pub fn table_state(&self, table: TableNo) -> TableState {
+        let (Some(plan), Some(totals)) = (&self.plan, self.totals.get(table.0 as usize)) else {
+            return TableState::Copying;
+        };
+        if let Some(suspension) = self.apart.aside.get(&table) {
+            return match suspension.stale_cause() {
+                Some(cause) if self.can_sync(table) => TableState::Stale(cause),
+                _ if !suspension.gone => TableState::Suspended,
+                _ if suspension.why == transition::EXCLUDED => TableState::Excluded,
+                _ => TableState::Dropped,
+            };
+        }
+        let phase = self.effective_phase();
+        if phase < Phase::Copying || totals.committed < totals.partitions {
+            TableState::Copying
+        } else if let Some(cause) = self.sync_cause(table) {
+            TableState::Syncing(cause)
+        } else if let Some(cause) = self.tables.get(table).queued {
+            TableState::Stale(cause)
+        } else if !self.is_followed() || phase.is_ended() || phase == Phase::CutOver {
+            TableState::Copied
+        } else if plan.is_deferred(table) {
+            TableState::Deferred
+        } else if phase < Phase::Following {
+            TableState::CatchingUp
+        } else if self.tables.get(table).unverified_after.is_some() {
+            TableState::Unverified
+        } else {
+            TableState::Streaming
+        }
+    }
+
+    /// Returns whether the job's work omits the table, because it is stale, suspended, dropped or
+    /// excluded.
+    pub(crate) fn skips_table(&self, table: TableNo) -> bool {
+        self.apart.aside.contains_key(&table)
+    }
+
+    pub(crate) fn skipped_tables(&self) -> impl Iterator<Item = TableNo> + '_ {
+        self.apart.aside.keys().copied()
+    }
+
+    pub(crate) fn may_rebuild(&self, table: TableNo) -> bool {
+        self.plan
+            .iter()
+            .all(|plan| plan.may_rebuild(&self.spec, table))
+    }
+
+    /// Returns whether the job starts table syncs by itself.
+    pub(crate) fn syncs_tables(&self) -> bool {
+        self.plan.iter().any(|plan| plan.strategy.syncs_tables)
+    }
+
+    /// Returns whether the job can sync the table in place and then continue to replicate it.
+    pub(crate) fn can_sync(&self, table: TableNo) -> bool {
+        self.plan.iter().any(|plan| {
+            let planned = plan.tables.get(table.0 as usize);
+            planned.is_some_and(|it| plan.can_sync(&self.spec, it))
+        })
+    }
+}

@@ -1,0 +1,399 @@
+//! Suspended tables, whose replication has stopped. Tracks which of them need a reload and which
+//! were dropped or excluded, and builds the failure for a job that cannot complete without them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::transition::{ReloadEvent, TableEvent};
+use super::{TableState, TableStatus};
+use crate::state::{Job, Phase};
+use common::base::error_code::{Code, Failure};
+use common::base::id::TableNo;
+use common::base::remedy::{Action, Remedy, RunMode, StepKind};
+use common::cdc::TableSuspension;
+use common::cdc::foreign_key_cascade::MissedCascades;
+use common::plan::TablePlan;
+use common::plan::naming::shell_word;
+use common::schema::{TableSchema, table_hierarchy};
+use common::spec::job::{DriftMode, JobSpec, exact_pattern};
+
+impl Job {
+    /// Returns the job's specification with `patterns` as its include list.
+    pub(super) fn spec_with_includes(&self, patterns: &[String]) -> JobSpec {
+        JobSpec {
+            include: patterns.to_vec(),
+            ..self.spec.clone()
+        }
+    }
+
+    /// Returns the planned tables that match `patterns`, with their names.
+    fn tables_matching(&self, patterns: &[String]) -> Vec<(TableNo, String)> {
+        let spec = self.spec_with_includes(patterns);
+        let tables = self.plan.iter().flat_map(|plan| &plan.tables);
+        let named = (0u32..)
+            .map(TableNo)
+            .zip(tables.map(|table| table.source.full_name()));
+        let is_chosen = spec.chooser();
+        named.filter(|(_, name)| is_chosen(name)).collect()
+    }
+
+    /// Suspends the tables that match `patterns`, and schedules their reload.
+    pub(crate) fn queue_reload(&mut self, patterns: Vec<String>, why: &str) {
+        for (no, _) in self.tables_matching(&patterns) {
+            self.record_table_event(no, TableEvent::ReloadQueued(why));
+        }
+        self.record_reload_event(ReloadEvent::Queued(patterns));
+    }
+
+    /// Returns the source names of the tables that a reload of this job copies, as far as they are
+    /// known.
+    pub(crate) fn tables_reloaded_by(&self, reload: &Job) -> BTreeSet<String> {
+        if let Some(plan) = &reload.plan {
+            return plan
+                .tables
+                .iter()
+                .map(|table| table.source.full_name())
+                .collect();
+        }
+        let planned = self.tables_matching(&reload.spec.include);
+        let is_chosen = reload.spec.chooser();
+        let new = self.apart.newcomers.iter().filter(|name| is_chosen(name));
+        planned
+            .into_iter()
+            .map(|(_, name)| name)
+            .chain(new.cloned())
+            .collect()
+    }
+
+    /// Schedules a reload of the tables that were altered between planning and the CDC start
+    /// position. This ignores the drift mode, because none of their rows has been read yet.
+    pub(crate) fn reload_outdated_tables(&mut self, outdated: &BTreeSet<TableNo>) {
+        let Some(plan) = &self.plan else { return };
+        let tables = { outdated.iter() }.filter_map(|no| plan.tables.get(no.0 as usize));
+        let patterns: Vec<String> =
+            { tables.map(|table| exact_pattern(&table.source.full_name())) }.collect();
+        if !patterns.is_empty() {
+            self.queue_reload(patterns, "the table was altered after the job was planned");
+        }
+    }
+
+    /// With `--drift apply`, schedules a reload of all altered and new tables whose last reload did
+    /// not fail.
+    pub(crate) fn queue_automatic_reloads(&mut self) {
+        if self.spec.drift != DriftMode::Apply {
+            return;
+        }
+        let suspended = self
+            .suspended_tables()
+            .map(|(table, _)| table.source.full_name());
+        let pending = suspended.chain(self.apart.newcomers.iter().cloned());
+        let pending: Vec<String> = pending
+            .filter(|name| !self.not_reloaded.contains_key(name))
+            .map(|name| exact_pattern(&name))
+            .collect();
+        self.record_reload_event(ReloadEvent::Queued(pending));
+    }
+
+    /// Returns the command that retries a failed reload. `key` is a table name, or the user's
+    /// pattern if planning failed.
+    pub(crate) fn retry_reload_action(&self, key: &str) -> Action {
+        let mut tables = self.plan.iter().flat_map(|plan| &plan.tables);
+        if self.apart.newcomers.contains(key) || tables.any(|table| table.source.full_name() == key)
+        {
+            self.spec
+                .reload_action(&self.with_suspended_parents(key).join(","))
+        } else {
+            self.spec.reload_pattern_action(key)
+        }
+    }
+
+    /// Returns `table` and its suspended ancestors. A table partition with a new definition does not
+    /// fit the old copy of its parent.
+    fn with_suspended_parents(&self, table: &str) -> Vec<String> {
+        let suspended = self.suspended_tables().map(|(table, _)| &table.source);
+        let mut parents = self.plan.as_ref().map_or_else(BTreeMap::new, |plan| {
+            table_hierarchy::partition_parent_names(plan.source.engine, suspended)
+        });
+        std::iter::successors(Some(table.to_owned()), |name| parents.remove(name)).collect()
+    }
+
+    /// Returns the failure for a reload of a table that may contain rows from other sources.
+    pub(crate) fn shared_table_failure() -> Failure {
+        let what = "the job appends to existing target tables, and a reload would also replace the \
+             rows that it did not write";
+        Failure::new(Code::WrongState, what)
+    }
+
+    /// On resume, schedules a reload of all suspended tables and of new tables whose copy failed.
+    pub(crate) fn queue_remaining_reloads(&mut self) {
+        let left = self
+            .suspended_tables()
+            .map(|(table, _)| exact_pattern(&table.source.full_name()));
+        let new_tables = self
+            .not_reloaded
+            .keys()
+            .filter(|name| self.apart.newcomers.contains(*name));
+        let patterns = left
+            .chain(new_tables.map(|name| exact_pattern(name)))
+            .collect();
+        self.record_reload_event(ReloadEvent::Queued(patterns));
+    }
+
+    /// Returns the suspended tables that only a reload can resume.
+    fn suspended_tables(&self) -> impl Iterator<Item = (&TablePlan, &TableSuspension)> {
+        let known = &self.apart.aside;
+        let tables = { self.plan.iter() }.flat_map(|plan| (0u32..).map(TableNo).zip(&plan.tables));
+        tables.filter_map(move |(no, table)| {
+            let suspension = known.get(&no)?;
+            (self.table_state(no) == TableState::Suspended).then_some((table, suspension))
+        })
+    }
+
+    /// Marks as dropped each suspended table that matches `patterns` but is not among the source
+    /// tables `found`.
+    pub(crate) fn mark_dropped_on_source(&mut self, patterns: &[String], found: &[String]) {
+        let found = BTreeSet::from_iter(found);
+        for (no, name) in self.tables_matching(patterns) {
+            if !found.contains(&name) {
+                self.record_table_event(no, TableEvent::NotFound);
+            }
+        }
+    }
+
+    /// Stops replicating the tables that were excluded after being copied, and treats them as
+    /// dropped.
+    pub(crate) fn release_excluded_tables(&mut self) {
+        self.record_excluded_parents();
+        for (no, name) in self.excluded() {
+            self.record_table_event(no, TableEvent::Excluded);
+            self.record_reload_event(ReloadEvent::Withdrawn(&exact_pattern(&name)));
+        }
+        self.record_reload_event(ReloadEvent::Excluded);
+    }
+
+    /// Returns the planned tables that were excluded later, directly or through their partitioned
+    /// table.
+    pub fn excluded(&self) -> BTreeMap<TableNo, String> {
+        let Some(plan) = self.plan.as_ref().filter(|_| !self.spec.exclude.is_empty()) else {
+            return BTreeMap::new();
+        };
+        let tables = || plan.tables.iter().map(|table| &table.source);
+        let mut rest = self.spec_with_includes(&[]);
+        rest.reload = None;
+        let selected = rest.choose(plan.source.engine, tables());
+        let named = (0u32..)
+            .map(TableNo)
+            .zip(tables().map(TableSchema::full_name));
+        named.filter(|(_, name)| !selected.contains(name)).collect()
+    }
+
+    /// Schedules a sync or reload if only that can resolve the failure: the change log contains an unusable
+    /// value, or the table was altered during its copy.
+    pub(crate) fn queue_reload_for_failure(&mut self, failure: &Failure, failed_in: Phase) {
+        if self.spec.has_fixed_tables() || self.spec.target.is_archive() {
+            // Neither kind of job can reload tables.
+            return;
+        }
+        let value = matches!(
+            failure.code,
+            Code::NotRepresentable | Code::ValueChanged | Code::RuleFailed | Code::LogUnusable
+        );
+        let altered = failure.code == Code::SchemaDrift && failed_in == Phase::Copying;
+        if let Some(table) = failure.table.as_ref().filter(|_| value || altered) {
+            let patterns = vec![exact_pattern(table)];
+            let rest = self.sync_instead_of_reload(&patterns, Some(failure.code), &failure.what);
+            if rest.is_none() {
+                self.queue_reload(patterns, &failure.what);
+            }
+        }
+    }
+
+    /// Handles a verification failure in a table that may have missed cascades. A job that cannot
+    /// sync the child tables reloads them with `--drift apply`, or else adds the cause to the message.
+    pub(crate) fn handle_missed_cascades(
+        &mut self,
+        missed: &MissedCascades,
+        mut differs: Failure,
+    ) -> Failure {
+        if self.sync_missed_cascades(&missed.below, &differs.what) {
+            differs
+                .what
+                .push_str("; a foreign key cascade may have been missed");
+            return differs;
+        }
+        let name = |no: &TableNo| {
+            let table = self.plan.as_ref()?.tables.get(no.0 as usize)?;
+            Some(table.source.full_name())
+        };
+        let Some(parent) = name(&missed.parent) else {
+            return differs;
+        };
+        let below: Vec<String> = missed.below.iter().filter_map(name).collect();
+        let why = format!("foreign key cascades may have been missed while {parent} was reloaded");
+        let drift = Failure::new(Code::SchemaDrift, why.clone());
+        if self.recovers_from_drift(&drift) {
+            let patterns: Vec<String> = below.iter().map(|name| exact_pattern(name)).collect();
+            self.queue_reload(patterns, &why);
+            return drift;
+        }
+        differs
+            .what
+            .push_str(&format!("; {why}, which affects {}", below.join(", ")));
+        differs
+    }
+
+    /// Returns the command that reloads the table, or `None` if this job cannot reload it now.
+    pub(crate) fn reload_remedy(&self, table: TableNo) -> Option<Remedy> {
+        let spec = &self.spec;
+        let is_own = spec.reload.is_none() && !spec.target.is_archive();
+        let may = is_own
+            && (spec.makes_tables() || spec.mirrors_schema())
+            && self.is_followed()
+            && !self.is_cutting_over();
+        let table = self.plan.as_ref()?.tables.get(table.0 as usize)?;
+        may.then(|| spec.reload_remedy(&table.source.full_name()))
+    }
+
+    /// Adds a reload remedy to a rejected statement, because retries cannot succeed if the target
+    /// table was altered or dropped.
+    pub(crate) fn with_reload_remedy(&self, table: TableNo, failure: Failure) -> Failure {
+        let is_bare = failure.code == Code::TargetRejected && failure.fixes.is_empty();
+        match self.reload_remedy(table).filter(|_| is_bare) {
+            Some(reload) => {
+                let effect = "recreates this table if it was altered or dropped on the target";
+                failure
+                    .remedy(Code::TargetRejected.remedy())
+                    .remedy(reload.effect(effect))
+            }
+            None => failure,
+        }
+    }
+
+    /// Returns the names of the planned tables that no longer exist on the source.
+    pub(crate) fn tables_dropped_on_source(&self) -> BTreeSet<String> {
+        let dropped = { self.apart.aside.iter() }.filter(|(_, suspension)| suspension.gone);
+        let named = dropped.filter_map(|(no, _)| self.plan.as_ref()?.tables.get(no.0 as usize));
+        named.map(|table| table.source.full_name()).collect()
+    }
+
+    /// Returns the failure that prevents completion while tables that should be replicated are not.
+    pub(crate) fn unreplicated_tables_failure(&self) -> Option<Failure> {
+        let mut left: Vec<(String, String)> = { self.suspended_tables() }
+            .map(|(table, suspension)| (table.source.full_name(), suspension.why.clone()))
+            .collect();
+        let recreated = self.tables_dropped_on_source().into_iter();
+        let recreated = recreated.filter(|name| self.apart.newcomers.contains(name));
+        left.extend(recreated.map(|name| (name, "the table was dropped and recreated".to_owned())));
+        for (name, failure) in &self.not_reloaded {
+            match left.iter_mut().find(|(known, _)| known == name) {
+                Some((_, why)) => why.clone_from(&failure.what),
+                // The final verification reports the table, unless it has been copied by other
+                // means.
+                None if self.is_verifiable() => {}
+                None if self.apart.newcomers.contains(name) => {
+                    left.push((name.clone(), failure.what.clone()));
+                }
+                // The old copy still exists and is being replicated.
+                None => {}
+            }
+        }
+        let is_named = |name: &String| {
+            self.not_reloaded
+                .get(name)
+                .is_some_and(|why| why.what.contains(name))
+        };
+        let (first, _) = left.iter().min_by_key(|(name, _)| !is_named(name))?.clone();
+        let messages: Vec<String> = { left.iter() }
+            .map(|(name, why)| format!("table {name} is out of sync with the source: {why}"))
+            .collect();
+        let what = format!("{} (all other tables are replicated)", messages.join("; "));
+        let mut failure = Failure::new(Code::SchemaDrift, what);
+        failure.add_remedies(match self.not_reloaded.get(&first) {
+            Some(why) => self.failed_reload_remedies(&first, why),
+            None => vec![Remedy::from(self.spec.reload_action(&first)).for_tables(&first)],
+        });
+        Some(failure)
+    }
+
+    /// Extends a failure of the final schema check with the reason why one of the `missed` tables
+    /// could not be copied.
+    pub(crate) fn with_reload_error(&self, mut failure: Failure, missed: &[&str]) -> Failure {
+        let failed = self
+            .not_reloaded
+            .iter()
+            .filter(|(table, _)| missed.contains(&table.as_str()));
+        // Tables that were reloaded together share one failure, so prefer the table that it names.
+        if let Some((table, why)) = failed.min_by_key(|(table, why)| !why.what.contains(*table)) {
+            failure
+                .what
+                .push_str(&format!("; {table} could not be copied: {}", why.what));
+            failure.set_remedies(self.failed_reload_remedies(table, why), RunMode::Cluster);
+        }
+        failure
+    }
+
+    /// Returns the next steps for those of `tables` that the job will not reload by itself.
+    pub(crate) fn unsynced_table_remedies(&self, tables: &[TableStatus]) -> Vec<Remedy> {
+        const NAMES_MAX: usize = 20;
+        let names = tables
+            .iter()
+            .filter(|table| matches!(table.state, TableState::New | TableState::Suspended))
+            .map(|table| table.name.as_str());
+        let failed = names
+            .clone()
+            .filter_map(|name| Some((name, self.not_reloaded.get(name)?)));
+        if let Some((name, why)) = failed.min_by_key(|(name, why)| !why.what.contains(*name)) {
+            // One table fails all that were reloaded with it.
+            let failed_alike = |other: &&str| {
+                self.not_reloaded
+                    .get(*other)
+                    .is_some_and(|it| it.what == why.what)
+            };
+            let mut retried = self.with_suspended_parents(name);
+            for other in names.clone().filter(failed_alike).take(NAMES_MAX) {
+                if !retried.iter().any(|it| it == other) {
+                    retried.push(other.to_owned());
+                }
+            }
+            let again = self.spec.reload_action(&retried.join(","));
+            let mut remedies = self.remedies_with_retry(name, why, again.into());
+            // After a cutover, only a new table that cannot be translated can be excluded.
+            let may_exclude = self.spec.reverse.is_none()
+                || (self.spec.translates_schema() && self.apart.newcomers.contains(name));
+            remedies.retain(|it| may_exclude || it.kind() != StepKind::ExcludeTable);
+            return remedies;
+        }
+        let names: Vec<&str> = names.take(NAMES_MAX).collect();
+        if names.is_empty() || self.spec.drift == DriftMode::Apply || self.spec.has_fixed_tables() {
+            return Vec::from_iter(self.verification_remedy());
+        }
+        vec![self.spec.reload_action(&names.join(",")).into()]
+    }
+
+    /// Returns the remedies for a table whose reload failed.
+    pub(super) fn failed_reload_remedies(&self, table: &str, why: &Failure) -> Vec<Remedy> {
+        self.remedies_with_retry(table, why, self.retry_reload_action(table).into())
+    }
+
+    fn remedies_with_retry(&self, table: &str, why: &Failure, again: Remedy) -> Vec<Remedy> {
+        let again = again.for_tables(table);
+        let mut fixes = match why.code {
+            // The table was altered repeatedly, and the original remedies refer to the internal
+            // reload job.
+            Code::SchemaDrift => vec![again],
+            _ if self.spec.shares_tables() => Vec::new(),
+            // The same safeguard would refuse another plain reload.
+            Code::TargetActive => why.remedies(),
+            _ => {
+                let mut fixes = why.remedies();
+                fixes.retain(|fix| fix.kind() != StepKind::ExcludeTable);
+                fixes.push(again.effect("retries the reload after the cause is fixed"));
+                fixes
+            }
+        };
+        let pattern = shell_word(&exact_pattern(table));
+        let exclude =
+            format!("-x {pattern} (`exclude` in the job file): continues without this table");
+        fixes.push(Remedy::new(StepKind::ExcludeTable, exclude));
+        fixes
+    }
+}

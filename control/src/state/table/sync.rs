@@ -1,0 +1,442 @@
+//! The steps of a table sync, which makes target tables equal to the source in place.
+//!
+//! After the repairs, every target row is the source's row at some time after the checkpoint, exactly
+//! as after a copy, so the same replay follows. The job keeps its phase, whose own steps wait.
+
+use std::collections::BTreeMap;
+
+use super::record::SyncEvent;
+use crate::state::cdc::recovery_state::{Resync, ResyncStatus, ResyncStep};
+use crate::state::{EventKind, Job, Phase, State};
+use common::base::id::{JobId, TableNo, TaskNo};
+use common::cdc::{Checkpoint, Position, StaleCause, StartPosition};
+use common::protocol::recovery_task::{RecoveryResult, ResyncTask};
+use common::protocol::table_sync::{FinishedWork, SyncContext, SyncMode, SyncStep};
+use common::protocol::task::{CdcStopPoint, TaskKind, TaskResult};
+use common::spec::job::RewriteOverrides;
+
+impl State {
+    /// Takes the next step of a job's sync, once all earlier work is done. Returns false if there is
+    /// no such step.
+    pub(crate) fn advance_sync(&mut self, id: JobId) -> bool {
+        let job = self.existing_job(id);
+        let Some(mode) = job.sync_mode() else {
+            return false;
+        };
+        if job.add_sync_step() {
+            return true;
+        }
+        if job.is_resyncing() || mode == SyncMode::NoReplay {
+            return false;
+        }
+        let (rows, phase) = (job.resync_mut().rows, job.phase);
+        self.log(Some(id), EventKind::ResyncFinished(rows));
+        if phase == Phase::Indexing {
+            self.enter_phase(id, phase);
+        }
+        true
+    }
+}
+
+impl Job {
+    /// Returns the progress of the running or the most recent sync with a replay.
+    pub fn resync_status(&self) -> Option<ResyncStatus> {
+        let resync = self
+            .resync
+            .as_deref()
+            .filter(|it| it.mode != SyncMode::NoReplay)?;
+        let pending = match resync.step {
+            ResyncStep::Starting => 0,
+            _ => resync.pending.len() as u32,
+        };
+        Some(ResyncStatus {
+            is_finished: resync.step == ResyncStep::Finished,
+            step: resync.step,
+            parts_done: resync.parts_done,
+            parts_total: resync.parts_done + pending,
+            rows: resync.rows,
+        })
+    }
+
+    pub(crate) fn running_sync(&self) -> Option<&Resync> {
+        self.resync
+            .as_deref()
+            .filter(|sync| sync.step != ResyncStep::Finished)
+    }
+
+    pub(super) fn resync_mut(&mut self) -> &mut Resync {
+        self.resync
+            .as_mut()
+            .expect("resync tasks run only during a resync")
+    }
+
+    /// Returns whether a sync of any mode is running.
+    pub fn is_resyncing(&self) -> bool {
+        self.running_sync().is_some()
+    }
+
+    /// Returns the mode of the running sync.
+    pub fn sync_mode(&self) -> Option<SyncMode> {
+        self.running_sync().map(|sync| sync.mode)
+    }
+
+    /// Returns why the running sync covers the table, if it does.
+    pub(crate) fn sync_cause(&self, table: TableNo) -> Option<StaleCause> {
+        match self.sync_mode()? {
+            SyncMode::NewPosition => Some(StaleCause::LostPosition),
+            _ => self.tables.get(table).syncing,
+        }
+    }
+
+    pub(crate) fn sync_context(&self) -> Option<SyncContext> {
+        self.resync.as_ref().map(|sync| SyncContext {
+            mode: sync.mode,
+            tables: self.tables.having(|it| it.syncing).collect(),
+            request: sync.request.clone(),
+            step: sync.step_task,
+            new_target: self.sync_queue.has_new_target.then(|| self.finished_work()),
+        })
+    }
+
+    fn finished_work(&self) -> FinishedWork {
+        let reported = self.followed.as_ref();
+        let swap = reported.and_then(|it| it.joining.as_deref());
+        FinishedWork {
+            sealed: self.sync_queue.sealed,
+            position: reported.map(|it| it.position.order).unwrap_or_default(),
+            swapped: swap
+                .filter(|it| it.tables.is_empty())
+                .map(|it| it.job.clone()),
+        }
+    }
+
+    /// Returns the job's newest `Seal` task and the step that it performs.
+    pub fn sync_step(&self) -> Option<(TaskNo, SyncStep)> {
+        self.resync.as_ref()?.step_task
+    }
+
+    /// Returns the safeguards that do not apply to the rows that the job rewrites now.
+    pub(crate) fn rewrite_overrides(&self) -> RewriteOverrides {
+        let Some(sync) = self
+            .running_sync()
+            .filter(|it| it.mode != SyncMode::NewPosition && self.spec.purpose.is_migration())
+        else {
+            return self.extension.overrides;
+        };
+        let mut overrides = sync.overrides.unwrap_or_default();
+        if !self
+            .tables
+            .having(|it| it.syncing)
+            .any(|(_, cause)| cause.needs_safeguards())
+        {
+            overrides.allow_mass_delete = true;
+            overrides.no_save_rows |= sync.mode == SyncMode::NoReplay;
+        }
+        overrides
+    }
+
+    /// Replaces the job's sync by a new one. The caller must drop the tasks of an unfinished one.
+    pub(super) fn begin_sync(&mut self, mode: SyncMode, tables: BTreeMap<TableNo, StaleCause>) {
+        self.revise_cascades();
+        let interrupts = self.sync_mode() == Some(mode);
+        let keeps_ledger =
+            mode != SyncMode::NewPosition && self.resync.iter().all(|it| it.keeps_ledger);
+        let previous = *self.resync.take().unwrap_or_default();
+        let mut request = previous.request;
+        let mut overrides = previous.overrides.filter(|_| interrupts);
+        if mode != SyncMode::NoReplay {
+            self.tables.record_all(SyncEvent::Began(mode));
+            if let Some(queued) = self.sync_queue.request.take() {
+                overrides = Some(queued.overrides);
+                request = Some(queued);
+            }
+        }
+        for (table, cause) in tables {
+            self.tables.record(table, SyncEvent::Covered(cause));
+        }
+        // Starting a resync changes the revision only when it has its position.
+        self.revision += u32::from(mode != SyncMode::NewPosition);
+        self.restart_rewrite();
+        self.resync = Some(Box::new(Resync {
+            mode,
+            request,
+            step_task: previous.step_task,
+            overrides,
+            keeps_ledger,
+            may_have_written: interrupts && previous.may_have_written,
+            pending: previous.pending,
+            lanes: previous.lanes,
+            restarts: if interrupts { previous.restarts + 1 } else { 0 },
+            ..Resync::default()
+        }));
+    }
+
+    /// Starts a running sync of chosen tables again, with the tables that have become stale since.
+    pub(crate) fn restart_sync(&mut self) {
+        let Some(mode) = self
+            .sync_mode()
+            .filter(|mode| *mode != SyncMode::NewPosition)
+        else {
+            return;
+        };
+        let mut tables: BTreeMap<_, _> = self.tables.having(|it| it.syncing).collect();
+        for (table, cause) in self
+            .stale_tables()
+            .filter(|_| mode == SyncMode::KeptPosition)
+        {
+            let earlier = tables.get(&table).copied();
+            tables.insert(table, cause.added_to(earlier));
+        }
+        self.begin_sync(mode, tables);
+    }
+
+    /// Starts a sync of tables that do not change on the source, and adds its first tasks. No other
+    /// sync may be running.
+    pub(crate) fn sync_without_replay(
+        &mut self,
+        tables: impl IntoIterator<Item = TableNo>,
+        cause: StaleCause,
+    ) {
+        let tables = tables.into_iter().map(|table| (table, cause));
+        self.begin_sync(SyncMode::NoReplay, tables.collect());
+        self.add_sync_step();
+    }
+
+    /// Ends a sync without a replay, whose tasks the caller drops. The next sync fences its parts.
+    pub(crate) fn abandon_sync(&mut self) {
+        if self.sync_mode() == Some(SyncMode::NoReplay) {
+            let mut unfinished = Vec::from_iter(self.pending_resync_parts().map(|part| part.table));
+            unfinished.retain(|no| !self.plan.iter().any(|plan| plan.is_deferred(*no)));
+            self.finish_sync();
+            // CDC must not continue on a table that is partly rewritten, or still being written.
+            for table in unfinished {
+                self.mark_stale(
+                    table,
+                    StaleCause::MissedCascade,
+                    "its final sync was interrupted",
+                );
+            }
+        }
+    }
+
+    /// Adds the next tasks of the running sync, whose earlier tasks must be done. Returns false if
+    /// there are none; a sync that needs no more has then finished.
+    pub(crate) fn add_sync_step(&mut self) -> bool {
+        let Some(sync) = self
+            .running_sync()
+            .filter(|_| self.phase != Phase::Creating)
+        else {
+            return false;
+        };
+        let (step, mode) = (sync.step, sync.mode);
+        let replays = mode != SyncMode::NoReplay;
+        let syncs_definitions = replays && self.syncs_tables();
+        match step {
+            ResyncStep::Starting if mode == SyncMode::NewPosition => return false,
+            ResyncStep::Starting if replays => self.add_step_task(SyncStep::Hold),
+            ResyncStep::Starting if !self.abandoned_lanes().is_empty() => {
+                self.add_step_task(SyncStep::Seal)
+            }
+            ResyncStep::Copying if syncs_definitions => self.add_step_task(SyncStep::Prepare),
+            ResyncStep::Starting | ResyncStep::Copying => {
+                self.resync_mut().pending.clear();
+                self.plan_sync_parts();
+                return self.add_sync_step();
+            }
+            ResyncStep::Repairing if self.batched(Job::add_repair_round) => {}
+            ResyncStep::Repairing if replays || !self.abandoned_lanes().is_empty() => {
+                self.add_step_task(SyncStep::Seal)
+            }
+            ResyncStep::Replaying if self.add_replay_step() => {}
+            _ => {
+                self.finish_sync();
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Adds the replay, and after it the `Finish` step. Returns false once both are done.
+    fn add_replay_step(&mut self) -> bool {
+        let last = self.live_tasks().last().map(|task| &task.kind);
+        let has_replayed = last.is_some_and(|kind| kind.is_follow(CdcStopPoint::EndOfCopy));
+        if matches!(last, Some(TaskKind::Resync(_)))
+            && matches!(self.sync_step(), Some((_, SyncStep::Finish)))
+        {
+            return false;
+        }
+        if !has_replayed {
+            return self.add_follow(CdcStopPoint::EndOfCopy);
+        }
+        // The Indexing phase builds the indexes of copied tables.
+        let builds_indexes =
+            self.syncs_tables() && (self.phase >= Phase::Following || self.spec.adopt);
+        if builds_indexes {
+            self.add_step_task(SyncStep::Finish);
+        }
+        builds_indexes
+    }
+
+    fn finish_sync(&mut self) {
+        self.finish_sync_request();
+        if self.sync_mode() == Some(SyncMode::KeptPosition) {
+            let synced = self
+                .tables
+                .having(|it| it.syncing)
+                .filter(|(no, cause)| *cause != StaleCause::Requested && !self.skips_table(*no))
+                .count();
+            self.alterations.counts.synced += synced as u64;
+        }
+        self.sync_queue.has_new_target &= self.sync_mode() == Some(SyncMode::NoReplay);
+        // Workers must forget the tables and overrides of this sync.
+        self.revision += u32::from(self.sync_mode() != Some(SyncMode::NewPosition));
+        self.resync_mut().step = ResyncStep::Finished;
+        self.tables.record_all(SyncEvent::Ended);
+    }
+
+    pub(super) fn add_resync_task(&mut self, task: ResyncTask) {
+        self.add_task(TaskKind::Resync(Box::new(task)));
+    }
+
+    fn add_step_task(&mut self, step: SyncStep) {
+        if step != SyncStep::Prepare && self.sync_mode() != Some(SyncMode::NoReplay) {
+            self.stop_log_retention();
+        }
+        let no = TaskNo(self.tasks.len() as u32);
+        self.resync_mut().step_task = Some((no, step));
+        let task = ResyncTask::Seal {
+            // A job without CDC has no position, and its task only fences lanes.
+            from: self.secured.clone().unwrap_or_else(|| StartPosition {
+                position: Position::default(),
+                identity: String::new(),
+            }),
+            snapshots: self.resync_mut().snapshots.clone(),
+            has_unique_indexes: self.has_unique_indexes(),
+            abandoned_lanes: self.abandoned_lanes(),
+        };
+        self.add_resync_task(task);
+    }
+
+    /// Applies the result of a resync task. Returns it if it does not belong to that task.
+    pub(crate) fn apply_resync_result(
+        &mut self,
+        task: &ResyncTask,
+        result: TaskResult,
+    ) -> Result<(), Box<TaskResult>> {
+        match (task, result) {
+            (ResyncTask::Repair(part), TaskResult::Cut(split)) if part.range.is_none() => {
+                self.resync_mut().pending.remove(&part.lane);
+                for at in 0..=split.bounds.len() {
+                    let range = (split.columns.clone(), split.bounds.range(at));
+                    let part = self.add_pending_part(part.table, Some(range));
+                    self.add_resync_task(ResyncTask::Repair(part));
+                }
+            }
+            (ResyncTask::Seal { .. }, result) => return self.apply_step_result(result),
+            (task, TaskResult::Recovered(result)) => return self.apply_recovery(task, *result),
+            (_, result) => return Err(Box::new(result)),
+        }
+        Ok(())
+    }
+
+    fn apply_step_result(&mut self, result: TaskResult) -> Result<(), Box<TaskResult>> {
+        // The snapshots of older versions record no step.
+        match (
+            self.sync_step().map_or(SyncStep::Seal, |(_, step)| step),
+            result,
+        ) {
+            (SyncStep::Hold, TaskResult::Followed(checkpoint)) => self.record_hold(*checkpoint),
+            (SyncStep::Prepare, TaskResult::SecuredLate { outdated, .. }) => {
+                self.reload_outdated_tables(&outdated);
+                self.plan_sync_parts();
+            }
+            (SyncStep::Seal, TaskResult::Done) => {
+                if self.sync_mode() == Some(SyncMode::NewPosition) {
+                    self.rewrite.has_adopted = self.spec.adopt;
+                    for table in self.apart.aside.keys() {
+                        self.tables.record(*table, SyncEvent::Skipped);
+                    }
+                }
+                let sync = self.resync_mut();
+                sync.pending.clear();
+                sync.snapshots.clear();
+                if sync.mode != SyncMode::NoReplay {
+                    sync.step = ResyncStep::Replaying;
+                    self.sync_queue.sealed = self.sync_step().map(|(task, _)| task);
+                }
+            }
+            (SyncStep::Finish, TaskResult::Done) => {}
+            (_, result) => return Err(Box::new(result)),
+        }
+        Ok(())
+    }
+
+    fn record_hold(&mut self, mut checkpoint: Checkpoint) {
+        // The task does not receive the suspensions that no CDC task has stored yet.
+        let mut known = self.apart.clone();
+        known
+            .aside
+            .retain(|no, it| it.stale_cause().is_none() || self.sync_cause(*no).is_none());
+        checkpoint.apart.merge(&known);
+        self.adopt_checkpoint(checkpoint);
+        self.postpone_altered_tables();
+        self.reload_altered_mismatches();
+        self.revision += 1;
+        if self.stale_tables().next().is_some() {
+            return self.restart_sync();
+        }
+        let sync = self.resync_mut();
+        sync.step = ResyncStep::Copying;
+        sync.pending.clear();
+        self.start_log_retention();
+    }
+
+    fn apply_recovery(
+        &mut self,
+        task: &ResyncTask,
+        result: RecoveryResult,
+    ) -> Result<(), Box<TaskResult>> {
+        match (task, result) {
+            (
+                ResyncTask::Start { .. },
+                RecoveryResult::Started {
+                    identity,
+                    servers,
+                    checkpoint,
+                    mut outdated,
+                },
+            ) => {
+                // The catalog cannot tell a lost schema change from a user's change of the target.
+                let redefined = self.tables.having(|it| it.is_redefined.then_some(()));
+                outdated.extend(redefined.map(|(no, ())| no).filter(|no| {
+                    !checkpoint.altered.contains_key(no) && !checkpoint.apart.aside.contains_key(no)
+                }));
+                let position = checkpoint.position.clone();
+                self.failover.restart_at(position.clone());
+                self.record_start_position(StartPosition { position, identity }, None);
+                // Positions before and after a resync cannot be compared.
+                self.adopt_checkpoint(*checkpoint);
+                self.reload_outdated_tables(&outdated);
+                self.servers = Some(servers);
+                self.changed_hosts = Default::default();
+                self.revision += 1;
+                let resync = self.resync_mut();
+                resync.step = ResyncStep::Copying;
+                resync.pending.clear();
+            }
+            (
+                ResyncTask::Repair(part),
+                RecoveryResult::Repaired {
+                    rows,
+                    snapshot,
+                    read_until,
+                },
+            ) => {
+                self.record_source_read(read_until);
+                self.record_repaired_part(part, rows, snapshot);
+            }
+            (_, result) => return Err(Box::new(TaskResult::Recovered(Box::new(result)))),
+        }
+        Ok(())
+    }
+}

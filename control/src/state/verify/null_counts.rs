@@ -1,0 +1,75 @@
+//! Checks the NULLs that were read back from the target against the source's own counts.
+//!
+//! A task wraps its result with the digests of these counts: `Batch([Digested, result])` for a
+//! read-back, and `Batch([Batch(tables), result])` for a count of the source, in which a table that
+//! was not counted is `Done`.
+
+use crate::state::Job;
+use common::base::error_code::{Code, Failure};
+use common::base::id::TableNo;
+use common::protocol::snapshot_task::SnapshotTask;
+use common::protocol::task::{TaskKind, TaskResult};
+
+impl Job {
+    /// Records the NULL counts of a result, and returns the result without them.
+    pub(crate) fn record_null_counts(&mut self, kind: &TaskKind, result: TaskResult) -> TaskResult {
+        let counts_source = matches!(kind.snapshot(), Some(SnapshotTask::Count { .. }))
+            || (matches!(kind, TaskKind::Catalogue { .. }) && self.is_followed());
+        if counts_source {
+            self.nulls.source.clear();
+        }
+        let TaskResult::Batch(mut parts) = result else {
+            return result;
+        };
+        match (kind, parts.as_slice()) {
+            (TaskKind::Verify { table, .. }, [TaskResult::Digested(nulls), _]) => {
+                *self.nulls.target.entry(*table).or_default() += *nulls;
+            }
+            (_, [TaskResult::Batch(tables), _]) if counts_source => {
+                for (table, counted) in (0u32..).map(TableNo).zip(tables) {
+                    if let TaskResult::Digested(nulls) = counted {
+                        self.nulls.source.insert(table, *nulls);
+                    }
+                }
+            }
+            _ => return TaskResult::Batch(parts),
+        }
+        parts.remove(1)
+    }
+
+    /// Checks the tables that have been read back. With CDC, a write during the count can explain a
+    /// mismatch, so the table is compared instead. Returns whether that added tasks.
+    pub(crate) fn check_null_counts(&mut self) -> Result<bool, Failure> {
+        let before = self.tasks.len();
+        let Some(plan) = self.plan.clone() else {
+            return Ok(false);
+        };
+        for (no, counted) in self.nulls.source.clone() {
+            let found = self.nulls.target.get(&no).copied().unwrap_or_default();
+            if found == counted || !self.totals.get(no.0 as usize).is_some_and(|it| it.verified) {
+                continue;
+            }
+            if self.is_followed() {
+                if self.is_as_copied(no) {
+                    self.unmoved.remove(&no);
+                    self.early.forget_table(no);
+                    self.add_table_comparison(no);
+                }
+            } else if !(plan.table(no).has_filter()
+                || self.shares_table(no)
+                || self.may_be_inconsistent(no))
+            {
+                self.totals[no.0 as usize].verified = false;
+                let what = format!(
+                    "table {}: the NULL counts of its columns differ from those in the source \
+                     snapshot (total: {} on the target, {} on the source)",
+                    plan.table(no).source.full_name(),
+                    found.rows,
+                    counted.rows
+                );
+                return Err(Failure::new(Code::RowCountMismatch, what));
+            }
+        }
+        Ok(self.tasks.len() > before)
+    }
+}

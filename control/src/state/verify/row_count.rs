@@ -1,0 +1,91 @@
+//! Checks the rows that a job read against the server's `COUNT(*)` of whole tables.
+
+use std::collections::BTreeSet;
+
+use crate::state::Job;
+use common::base::id::TableNo;
+use common::protocol::task::{CountRows, TaskKind};
+use common::spec::job::JobPurpose;
+
+impl Job {
+    /// Requires a full comparison of each table whose copied row count differs from the source's
+    /// `COUNT(*)`.
+    pub(super) fn record_row_counts(&mut self, row_counts: &[(TableNo, u64)]) {
+        for (table, rows) in row_counts {
+            let totals = self.totals.get(table.0 as usize);
+            if totals.is_none_or(|totals| totals.digest.rows != *rows) {
+                self.unmoved.remove(table);
+            }
+        }
+    }
+
+    /// Adds a count task for each table that was compared in ranges. Returns false if there is none
+    /// or they were already added.
+    pub(crate) fn add_row_counts(&mut self) -> bool {
+        let added = self
+            .live_tasks()
+            .any(|task| matches!(task.kind.first_member(), TaskKind::CountRows(_)));
+        // Versions that recorded no servers had no such task, and their logs name tasks by number.
+        if added || self.servers.is_none() {
+            return false;
+        }
+        let mut counts = match &self.spec.purpose {
+            JobPurpose::Migrate => self.counts_after_cdc(),
+            JobPurpose::Verify(options) => {
+                self.counts_after_verify(options.sample_permille.is_some())
+            }
+            JobPurpose::Repair(_) | JobPurpose::Assess => Vec::new(),
+        };
+        // Every row has a hash, and each slice has counted its rows in a scan of the whole table.
+        let sliced: BTreeSet<TableNo> = self.sliced_tables().collect();
+        counts.retain(|count| !sliced.contains(&count.table));
+        let any = !counts.is_empty();
+        for count in counts {
+            self.add_task(TaskKind::CountRows(Box::new(count)));
+        }
+        any
+    }
+
+    fn counts_after_cdc(&self) -> Vec<CountRows> {
+        let in_parts = self.live_tasks().filter_map(|task| match task.kind {
+            TaskKind::Compare {
+                table,
+                part: Some(_),
+                ..
+            } => Some(table),
+            _ => None,
+        });
+        let count = |table: TableNo| CountRows {
+            table,
+            source_rows: self.totals[table.0 as usize].rows_compared,
+            target_rows: None,
+            spec: None,
+        };
+        in_parts
+            .chain(self.comparison_splits.values().map(|(table, _)| *table))
+            .filter(|table| self.is_followed() || self.shares_table(*table))
+            .collect::<BTreeSet<_>>()
+            .into_iter()
+            .map(count)
+            .collect()
+    }
+
+    fn counts_after_verify(&self, is_sample: bool) -> Vec<CountRows> {
+        let verdicts = (0u32..).map(TableNo).zip(&self.verdicts);
+        // A sample scans a whole table only if a repair would delete rows from it.
+        let due = verdicts.filter(|(_, verdict)| {
+            if is_sample {
+                verdict.counts.extra > 0
+            } else {
+                verdict.ranges > 1
+            }
+        });
+        let counts = due.map(|(table, verdict)| CountRows {
+            table,
+            source_rows: verdict.at_source.rows,
+            target_rows: Some(verdict.at_target.rows),
+            spec: None,
+        });
+        counts.collect()
+    }
+}
