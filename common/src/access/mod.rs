@@ -116,11 +116,7 @@ pub struct Token {
 /// Returns the SHA-256 hash of a token's secret. The secret has 256 random bits, so it needs neither a salt nor a
 /// slow hash.
 pub fn hash_token(secret: &str) -> String {
-    to_hex(&Sha256::digest(secret.as_bytes()))
-}
-
-pub fn to_hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(Sha256::digest(secret.as_bytes()))
 }
 
 /// Returns the canonical form of a certificate's serial number: lower-case hexadecimal without colons or leading

@@ -45,13 +45,6 @@ pub const ABANDONED_TEXT: &str = "24h";
 
 /// Lower-case hexadecimal digits of the SHA-256 of `data`, as `sha256sum` prints it.
 pub fn sha256(data: &[u8]) -> String {
-    use std::fmt::Write as _;
-
     use sha2::{Digest as _, Sha256};
-    let mut text = String::with_capacity(64);
-    for byte in Sha256::digest(data) {
-        // Writing to a `String` cannot fail.
-        let _ = write!(text, "{byte:02x}");
-    }
-    text
+    hex::encode(Sha256::digest(data))
 }

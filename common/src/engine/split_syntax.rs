@@ -42,12 +42,3 @@ pub trait SplitSyntax: Sync {
 pub(super) fn uuid_digits_sql(text: &str) -> String {
     format!("lower(replace(replace(replace({text}, '-', ''), '{{', ''), '}}', ''))")
 }
-
-pub(super) fn encode_hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
-pub(super) fn decode_hex(digits: &str) -> Option<Vec<u8>> {
-    let byte = |at: usize| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok();
-    (0..digits.len()).step_by(2).map(byte).collect()
-}

@@ -7,7 +7,7 @@ use sha2::Sha256;
 
 use crate::row::batch::DigestColumn;
 use crate::schema::{CanonicalType, CellForm};
-use crate::spec::transform_rules::{ColumnRule, HASH_CHARS, Mask, Trim};
+use crate::spec::transform_rules::{ColumnRule, Mask, Trim};
 
 /// The compiled trim, null_if and mask steps of one column.
 pub struct ValueRule {
@@ -114,12 +114,7 @@ impl ValueRule {
                 let mut key = key.as_ref().clone();
                 key.update(&column.canonical(&cell));
                 let hash = key.finalize().into_bytes();
-                let mut text = Vec::with_capacity(HASH_CHARS as usize);
-                for byte in hash {
-                    text.push(b"0123456789abcdef"[usize::from(byte >> 4)]);
-                    text.push(b"0123456789abcdef"[usize::from(byte & 15)]);
-                }
-                Some(Cow::Owned(text))
+                Some(Cow::Owned(hex::encode(hash).into_bytes()))
             }
         }
     }

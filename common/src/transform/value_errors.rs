@@ -6,7 +6,6 @@ use crate::base::error_code::{Code, Failure};
 use crate::base::glob_pattern;
 use crate::base::remedy::{Action, Remedy, StepKind};
 use crate::plan::naming;
-use crate::row::conversion::to_hex;
 
 /// Maximum number of characters of a value shown in a message.
 const VALUE_CHARS_SHOWN: usize = 60;
@@ -142,7 +141,7 @@ impl Transform {
 pub(crate) fn quote_truncated(cell: &[u8]) -> String {
     // Short binary values are keys and hashes, which the user needs in full.
     if cell.len() <= 32 && std::str::from_utf8(cell).is_err() {
-        return format!("x'{}'", String::from_utf8_lossy(&to_hex(cell)));
+        return format!("x'{}'", hex::encode_upper(cell));
     }
     let head = &cell[..cell.len().min(VALUE_CHARS_SHOWN * 4)];
     let text = String::from_utf8_lossy(head);

@@ -200,8 +200,7 @@ fn format_cell(canonical: &CanonicalType, cell: &[u8]) -> String {
         Some(text) => text.to_owned(),
         None => {
             let half = &cut[..cut.len().min(VALUE_SHOWN_BYTES / 2)];
-            half.iter()
-                .fold("0x".to_owned(), |text, byte| format!("{text}{byte:02x}"))
+            format!("0x{}", hex::encode(half))
         }
     };
     if cell.len() > VALUE_SHOWN_BYTES {

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use common::access::{Role, to_hex};
+use common::access::Role;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, Error, ExtendedKeyUsagePurpose,
     IsCa, Issuer, KeyPair, KeyUsagePurpose,
@@ -91,5 +91,5 @@ fn random_hex() -> String {
     let mut bytes = [0; 32];
     let filled = ring::default_provider().secure_random.fill(&mut bytes);
     filled.expect("the operating system provides random numbers");
-    to_hex(&bytes)
+    hex::encode(bytes)
 }

@@ -1,6 +1,6 @@
 //! Reads the identity, role and validity of a cluster certificate.
 
-use common::access::{Role, canonical_serial, to_hex};
+use common::access::{Role, canonical_serial};
 use common::base::id::Millis;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
@@ -40,7 +40,7 @@ impl CertificateInfo {
         Ok(CertificateInfo {
             name: name.unwrap_or("unnamed").to_owned(),
             role: roles.first().copied().filter(|_| roles.len() == 1),
-            serial: canonical_serial(&to_hex(certificate.raw_serial()))
+            serial: canonical_serial(&hex::encode(certificate.raw_serial()))
                 .ok_or("invalid serial number")?,
             not_before: millis(validity.not_before.timestamp()),
             not_after: millis(validity.not_after.timestamp()),

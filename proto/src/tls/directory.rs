@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use common::access::{Role, canonical_serial, to_hex};
+use common::access::{Role, canonical_serial};
 use tokio_rustls::rustls::RootCertStore;
 use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
@@ -159,7 +159,8 @@ fn parse_revocations(pem: &[u8]) -> Result<BTreeSet<String>, String> {
     for der in &lists {
         let (_, list) = x509_parser::parse_x509_crl(der).map_err(|error| error.to_string())?;
         let revoked = list.iter_revoked_certificates();
-        serials.extend(revoked.filter_map(|entry| canonical_serial(&to_hex(entry.raw_serial()))));
+        serials
+            .extend(revoked.filter_map(|entry| canonical_serial(&hex::encode(entry.raw_serial()))));
     }
     Ok(serials)
 }

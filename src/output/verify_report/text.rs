@@ -202,8 +202,7 @@ fn format_value(text: Option<&str>, chars: usize) -> String {
 /// hexadecimal.
 fn truncate_printable(text: &str, chars: usize) -> String {
     let printable = if text.chars().any(is_invisible) {
-        let bytes = text.bytes().map(|byte| format!("{byte:02x}"));
-        format!("0x{}", bytes.collect::<String>())
+        format!("0x{}", hex::encode(text))
     } else {
         text.to_owned()
     };

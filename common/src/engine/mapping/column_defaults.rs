@@ -130,10 +130,9 @@ fn convert_constant(
         (ColumnDefault::Bytes(digits), CanonicalType::Bytes { max_len }) => {
             bytes(digits.clone(), max_len)
         }
-        (ColumnDefault::Literal(text), CanonicalType::Bytes { max_len }) => bytes(
-            text.bytes().map(|byte| format!("{byte:02x}")).collect(),
-            max_len,
-        ),
+        (ColumnDefault::Literal(text), CanonicalType::Bytes { max_len }) => {
+            bytes(hex::encode(text), max_len)
+        }
         (ColumnDefault::Literal(text), canonical) => {
             convert_literal(text, canonical, context.to.facts()).map(ColumnDefault::Literal)
         }

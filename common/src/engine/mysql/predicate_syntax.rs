@@ -3,7 +3,6 @@
 use super::MysqlDialect;
 use crate::engine::mapping::indexes_and_keys::type_name;
 use crate::engine::predicate_syntax::{PredicateSyntax, in_list_sql, is_canonical_uuid};
-use crate::engine::split_syntax::encode_hex;
 use crate::row::partition_hash::{FINAL_ROUNDS, HashedType, OFFSET, initial_state};
 use crate::schema::{CanonicalType, Column};
 
@@ -21,7 +20,7 @@ impl PredicateSyntax for MysqlDialect {
         let literals = || {
             values
                 .iter()
-                .map(|value| format!("X'{}'", encode_hex(value.as_bytes())))
+                .map(|value| format!("X'{}'", hex::encode(value)))
         };
         let exact = in_list_sql(&utf8_bytes_sql(column, name), literals());
         // Only the comparison in the column's collation can use an index. It is an error if the
@@ -51,7 +50,7 @@ impl PredicateSyntax for MysqlDialect {
         Some(format!(
             "{} {operator} X'{}'",
             utf8_bytes_sql(column, name),
-            encode_hex(bound.as_bytes())
+            hex::encode(bound)
         ))
     }
 

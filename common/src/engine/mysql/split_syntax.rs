@@ -3,9 +3,7 @@
 use super::MysqlDialect;
 use crate::engine::Dialect;
 use crate::engine::mapping::indexes_and_keys::type_name;
-use crate::engine::split_syntax::{
-    ColumnHash, SplitSyntax, decode_hex, encode_hex, uuid_digits_sql,
-};
+use crate::engine::split_syntax::{ColumnHash, SplitSyntax, uuid_digits_sql};
 use crate::schema::{Column, TableSchema};
 
 impl SplitSyntax for MysqlDialect {
@@ -23,12 +21,12 @@ impl SplitSyntax for MysqlDialect {
     }
 
     fn parse_bound(&self, _: &Column, literal: &str) -> Option<Vec<u8>> {
-        decode_hex(literal.split_once(" X'")?.1.strip_suffix('\'')?)
+        hex::decode(literal.split_once(" X'")?.1.strip_suffix('\'')?).ok()
     }
 
     fn format_bound(&self, column: &Column, value: &[u8]) -> Option<String> {
         let charset = column.charset.as_deref().unwrap_or("binary");
-        Some(format!("_{charset} X'{}'", encode_hex(value)))
+        Some(format!("_{charset} X'{}'", hex::encode(value)))
     }
 
     fn hash_sql(&self, column: &Column, hash: ColumnHash, prefix: u32) -> Option<String> {

@@ -4,7 +4,6 @@ use super::PostgresDialect;
 use crate::engine::Dialect;
 use crate::engine::mapping::indexes_and_keys::type_name;
 use crate::engine::predicate_syntax::{PredicateSyntax, in_list_sql, is_canonical_uuid};
-use crate::engine::split_syntax::encode_hex;
 use crate::row::partition_hash::{HashedType, OFFSET, SEED};
 use crate::schema::{CanonicalType, Column};
 
@@ -21,8 +20,7 @@ impl PredicateSyntax for PostgresDialect {
         }
         // The database's encoding may lack a character, which would be an error in a literal.
         if !values.iter().all(|value| value.is_ascii()) {
-            let bytes =
-                |value: &String| format!("decode('{}', 'hex')", encode_hex(value.as_bytes()));
+            let bytes = |value: &String| format!("decode('{}', 'hex')", hex::encode(value));
             let operand = format!("convert_to({name}::text, 'UTF8')");
             return in_list_sql(&operand, values.iter().map(bytes));
         }
@@ -45,7 +43,7 @@ impl PredicateSyntax for PostgresDialect {
         operator: &str,
         bound: &str,
     ) -> Option<String> {
-        let bound = encode_hex(bound.as_bytes());
+        let bound = hex::encode(bound);
         Some(format!(
             "convert_to({name}::text, 'UTF8') {operator} decode('{bound}', 'hex')"
         ))

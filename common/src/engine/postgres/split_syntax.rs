@@ -2,9 +2,7 @@
 
 use super::PostgresDialect;
 use crate::engine::Dialect;
-use crate::engine::split_syntax::{
-    ColumnHash, SplitSyntax, decode_hex, encode_hex, uuid_digits_sql,
-};
+use crate::engine::split_syntax::{ColumnHash, SplitSyntax, uuid_digits_sql};
 use crate::schema::{CanonicalType, Column};
 
 impl SplitSyntax for PostgresDialect {
@@ -18,14 +16,14 @@ impl SplitSyntax for PostgresDialect {
         let escaped = quoted.strip_prefix('\'')?.strip_suffix('\'')?;
         let text = escaped.replace("''", "'").replace("\\\\", "\\");
         match column.canonical {
-            CanonicalType::Bytes { .. } => decode_hex(text.strip_prefix("\\x")?),
+            CanonicalType::Bytes { .. } => hex::decode(text.strip_prefix("\\x")?).ok(),
             _ => Some(text.into_bytes()),
         }
     }
 
     fn format_bound(&self, column: &Column, value: &[u8]) -> Option<String> {
         if matches!(column.canonical, CanonicalType::Bytes { .. }) {
-            return Some(format!("E'\\\\x{}'", encode_hex(value)));
+            return Some(format!("E'\\\\x{}'", hex::encode(value)));
         }
         let text = std::str::from_utf8(value)
             .ok()

@@ -2,9 +2,7 @@
 
 use super::SqliteDialect;
 use crate::engine::Dialect;
-use crate::engine::split_syntax::{
-    ColumnHash, SplitSyntax, decode_hex, encode_hex, uuid_digits_sql,
-};
+use crate::engine::split_syntax::{ColumnHash, SplitSyntax, uuid_digits_sql};
 use crate::schema::{CanonicalType, Column, TableSchema};
 
 impl SplitSyntax for SqliteDialect {
@@ -18,12 +16,12 @@ impl SplitSyntax for SqliteDialect {
     }
 
     fn parse_bound(&self, _: &Column, literal: &str) -> Option<Vec<u8>> {
-        decode_hex(literal.strip_prefix('b')?)
+        hex::decode(literal.strip_prefix('b')?).ok()
     }
 
     fn format_bound(&self, column: &Column, value: &[u8]) -> Option<String> {
         match column.canonical {
-            CanonicalType::Bytes { .. } => Some(format!("b{}", encode_hex(value))),
+            CanonicalType::Bytes { .. } => Some(format!("b{}", hex::encode(value))),
             _ => Some(format!("t{}", std::str::from_utf8(value).ok()?)),
         }
     }

@@ -6,9 +6,7 @@ use crate::engine::mapping::column_defaults::implicit_default;
 use crate::engine::value_storage::SpecialType;
 use crate::plan::data_loss::{ColumnVerdict, Loss};
 use crate::row::conversion::encoding::{SourceEncoding, TextDecoder};
-use crate::row::conversion::{
-    CastClause, Conversion, Converter, ZoneShift, from_hex, is_all_zero_date,
-};
+use crate::row::conversion::{CastClause, Conversion, Converter, ZoneShift, is_all_zero_date};
 use crate::schema::{
     CanonicalType as T, Column, ColumnDefault, EndpointFacts, Engine, StoredForm, TableSchema,
 };
@@ -355,7 +353,7 @@ pub(crate) fn converted_default(
     let default = column.default.as_ref().or(implicit.as_ref());
     let stored = match default.filter(|_| verdict.is_converted())? {
         ColumnDefault::Literal(text) => text.clone().into_bytes(),
-        ColumnDefault::Bytes(digits) => from_hex(digits.as_bytes())?,
+        ColumnDefault::Bytes(digits) => hex::decode(digits).ok()?,
         _ => return None,
     };
     let value = match (verdict.converter(), &verdict.encoding) {

@@ -107,17 +107,27 @@ impl Conversion {
                 temporal::format_timestamp(temporal::parse_duration(text()?)?)?
             }
             Self::BytesToUuid if cell.len() != 16 => return canonical_uuid(cell),
-            Self::BytesToUuid => return Some(canonical_uuid(&to_hex(cell))?.into_owned().into()),
+            Self::BytesToUuid => {
+                return Some(
+                    canonical_uuid(hex::encode_upper(cell).as_bytes())?
+                        .into_owned()
+                        .into(),
+                );
+            }
             Self::UuidToBytes => {
                 let mut digits = canonical_uuid(cell)?.into_owned();
                 digits.retain(|byte| *byte != b'-');
-                return from_hex(&digits).map(Cow::Owned);
+                return hex::decode(digits).ok().map(Cow::Owned);
             }
             Self::WkbToExtended(constraint) => {
-                return Some(to_hex(&geometry::to_extended(cell, *constraint)?).into());
+                return Some(
+                    hex::encode_upper(geometry::to_extended(cell, *constraint)?)
+                        .into_bytes()
+                        .into(),
+                );
             }
             Self::ExtendedToWkb => {
-                return geometry::from_extended(&from_hex(cell)?).map(Cow::Owned);
+                return geometry::from_extended(&hex::decode(cell).ok()?).map(Cow::Owned);
             }
             Self::ZeroDateToInfinity if is_all_zero_date(cell) => "-infinity".to_owned(),
             Self::InfinityToZeroDate { has_time } if cell == b"-infinity" => {
@@ -238,18 +248,4 @@ fn parse_boolean(word: &str) -> Option<&'static str> {
         "0" | "f" | "false" | "n" | "no" | "off" => Some("0"),
         _ => None,
     }
-}
-
-/// Returns upper-case hexadecimal digits.
-pub(crate) fn to_hex(bytes: &[u8]) -> Vec<u8> {
-    let nibbles = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
-    nibbles
-        .map(|nibble| b"0123456789ABCDEF"[usize::from(nibble)])
-        .collect()
-}
-
-pub(crate) fn from_hex(digits: &[u8]) -> Option<Vec<u8>> {
-    let nibble = |digit: &u8| char::from(*digit).to_digit(16);
-    let byte = |pair: &[u8]| Some((nibble(&pair[0])? * 16 + nibble(pair.get(1)?)?) as u8);
-    digits.chunks(2).map(byte).collect()
 }

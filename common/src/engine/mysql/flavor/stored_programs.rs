@@ -43,14 +43,14 @@ fn adapt_statement(statement: &str, version: &str) -> String {
     for token in syntax.tokens(statement) {
         adapted += &match token.kind {
             TokenKind::String if sets_mode => {
-                let modes = from_hex(token.text);
+                let modes = decode_setting(token.text);
                 let kept = modes
                     .split(',')
                     .filter(|mode| !is_dispensable(mode, version));
-                to_hex(&Vec::from_iter(kept).join(","))
+                encode_setting(&Vec::from_iter(kept).join(","))
             }
             TokenKind::String if sets_collation => {
-                to_hex(&supported_collation(&from_hex(token.text), version))
+                encode_setting(&supported_collation(&decode_setting(token.text), version))
             }
             TokenKind::Word if follows_collate => supported_collation(token.text, version),
             _ => token.text.to_owned(),
@@ -63,19 +63,13 @@ fn adapt_statement(statement: &str, version: &str) -> String {
 }
 
 /// Decodes the quoted digits in which the connector writes the ASCII value of a setting.
-fn from_hex(literal: &str) -> String {
-    let digits = Vec::from_iter(literal.chars().filter_map(|digit| digit.to_digit(16)));
-    digits
-        .chunks_exact(2)
-        .filter_map(|pair| char::from_u32(pair[0] * 16 + pair[1]))
-        .collect()
+fn decode_setting(literal: &str) -> String {
+    let value = hex::decode(literal.trim_matches('\'')).unwrap_or_default();
+    String::from_utf8_lossy(&value).into_owned()
 }
 
-fn to_hex(value: &str) -> String {
-    format!(
-        "'{}'",
-        String::from_iter(value.bytes().map(|byte| format!("{byte:02X}")))
-    )
+fn encode_setting(value: &str) -> String {
+    format!("'{}'", hex::encode_upper(value))
 }
 
 /// Returns whether the server lacks a mode, and a program behaves the same without it.
@@ -109,11 +103,12 @@ fn supported_collation(collation: &str, version: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{adapt_statement, to_hex};
+    use super::{adapt_statement, encode_setting};
 
     #[test]
     fn only_modes_without_an_effect_are_removed() {
-        let set = |modes: &str| format!("SET SESSION sql_mode = _utf8mb4 X{}", to_hex(modes));
+        let set =
+            |modes: &str| format!("SET SESSION sql_mode = _utf8mb4 X{}", encode_setting(modes));
         for (version, before, after) in [
             (
                 "8.0.36",

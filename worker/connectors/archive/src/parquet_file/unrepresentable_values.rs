@@ -16,12 +16,7 @@ impl ExactCells {
     pub fn insert(&mut self, column: &str, cell: &[u8]) {
         let value = match std::str::from_utf8(cell) {
             Ok(text) => Value::from(text),
-            Err(_) => {
-                let digits: String = cell.iter().map(|byte| format!("{byte:02x}")).collect();
-                let mut hex = Map::new();
-                hex.insert("hex".to_owned(), Value::from(digits));
-                Value::Object(hex)
-            }
+            Err(_) => serde_json::json!({ "hex": hex::encode(cell) }),
         };
         self.0.insert(column.to_owned(), value);
     }
@@ -41,15 +36,7 @@ impl ExactCells {
     pub fn cell(&self, column: &str) -> Option<Vec<u8>> {
         match self.0.get(column)? {
             Value::String(text) => Some(text.as_bytes().to_vec()),
-            Value::Object(hex) => {
-                let digits = hex.get("hex")?.as_str()?.as_bytes();
-                let digit = |byte: u8| char::from(byte).to_digit(16).map(|digit| digit as u8);
-                let pairs = digits.chunks(2).map(|pair| match pair {
-                    [high, low] => Some(digit(*high)? << 4 | digit(*low)?),
-                    _ => None,
-                });
-                pairs.collect()
-            }
+            Value::Object(binary) => hex::decode(binary.get("hex")?.as_str()?).ok(),
             _ => None,
         }
     }

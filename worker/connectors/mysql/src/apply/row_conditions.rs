@@ -9,9 +9,7 @@ use common::plan::TablePlan;
 use common::schema::{CellForm, Column};
 
 use crate::catalog::type_mapping::{TypeClass, select_expression, type_class};
-use crate::connection::quote::{
-    charset_literal, push_hex, quote_ident, scalar_literal, text_literal,
-};
+use crate::connection::quote::{charset_literal, quote_ident, scalar_literal, text_literal};
 use crate::load::display_value;
 
 /// Size of the longest value that is repeated in an `IN` filter.
@@ -304,7 +302,7 @@ fn push_typed_literal(cell: Option<&[u8]>, field: &MatchColumn, sql: &mut String
         TypeClass::EnumOrSet => charset_literal(cell, "utf8mb4"),
         TypeClass::Binary => {
             sql.push_str("_binary X'");
-            push_hex(cell, sql);
+            sql.push_str(&hex::encode_upper(cell));
             "'".to_owned()
         }
         TypeClass::Integer | TypeClass::Bit | TypeClass::Number | TypeClass::UuidOrInet => {
@@ -357,8 +355,7 @@ fn exact_match_condition(field: &MatchColumn, cell: &[u8], mariadb: bool) -> Str
             }
         }
         TypeClass::Binary => {
-            push_hex(cell, &mut literal);
-            format!("HEX({name}) = '{literal}'")
+            format!("HEX({name}) = '{}'", hex::encode_upper(cell))
         }
         _ => {
             push_typed_literal(Some(cell), field, &mut literal);

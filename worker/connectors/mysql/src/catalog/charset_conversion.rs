@@ -192,10 +192,7 @@ impl MultibyteCharset {
     fn apply_overrides(&mut self, run: &str) -> Option<()> {
         let (bytes, rest) = run.split_once('+')?;
         let (count, first) = rest.split_once('=')?;
-        let bytes: Option<Vec<u8>> = (0..bytes.len() / 2)
-            .map(|at| u8::from_str_radix(bytes.get(2 * at..2 * at + 2)?, 16).ok())
-            .collect();
-        let mut bytes = bytes?;
+        let mut bytes = hex::decode(bytes).ok()?;
         for at in 0..count.parse().ok()? {
             let point = match first {
                 "none" => 0,

@@ -12,7 +12,7 @@ use common::schema::{
 use common::sql::condition;
 use common::sql::lexer::TokenKind;
 
-use crate::connection::quote::{parse_quoted, push_hex, quote_ident};
+use crate::connection::quote::{parse_quoted, quote_ident};
 
 /// Parses `SHOW CREATE TABLE` into `table`: the primary key, indexes, checks, options, and native
 /// DDL without secondary indexes and foreign keys.
@@ -129,9 +129,7 @@ fn literal_to_hex(value: &str) -> Option<String> {
     let value = value.trim_start();
     if value.starts_with('\'') {
         let (bytes, _) = parse_quoted(value.as_bytes());
-        let mut digits = String::new();
-        push_hex(&bytes, &mut digits);
-        return Some(digits.to_ascii_lowercase());
+        return Some(hex::encode(bytes));
     }
     let digits = value.strip_prefix("0x")?;
     let end = digits.find(|c: char| !c.is_ascii_hexdigit());

@@ -13,7 +13,7 @@ use common::schema::{CanonicalType, CellForm, Column, ColumnDefault, Engine};
 
 use super::create_table_parser::definition_lines;
 use super::{columns, type_mapping};
-use crate::connection::quote::{parse_quoted, quote_ident, quote_string, unhex};
+use crate::connection::quote::{parse_quoted, quote_ident, quote_string};
 use crate::connection::session::MysqlSession;
 use crate::error::{MysqlError, SYNTAX_ERROR};
 
@@ -281,7 +281,9 @@ async fn read_labels(
     let labels = rows.iter().filter_map(|row| match row.as_slice() {
         [Some(index), Some(text), Some(digits)] => Some(RecoveredLabel {
             index: index.parse().ok()?,
-            text: unhex(text).and_then(|bytes| String::from_utf8(bytes).ok()),
+            text: hex::decode(text)
+                .ok()
+                .and_then(|bytes| String::from_utf8(bytes).ok()),
             digits: digits.to_ascii_lowercase(),
         }),
         _ => None,
@@ -343,9 +345,7 @@ async fn repair_default(
             if let Some(real) = real.filter(|real| !real.is_ascii() && *real != value) {
                 let literal = match column.charset.as_deref() {
                     // As MySQL 8.0 prints it.
-                    Some("utf8mb4") if !is_mariadb => real
-                        .bytes()
-                        .fold("0x".to_owned(), |hex, byte| format!("{hex}{byte:02X}")),
+                    Some("utf8mb4") if !is_mariadb => format!("0x{}", hex::encode_upper(&real)),
                     _ => quote_string(&real),
                 };
                 clauses.replace_range(at, &literal);

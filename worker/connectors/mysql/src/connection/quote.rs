@@ -4,8 +4,6 @@
 //! syntax under any character set or `sql_mode`. For example, sjis and gbk characters can contain
 //! the backslash byte 0x5C.
 
-use std::fmt::Write;
-
 use common::schema::{TableRef, TableSchema};
 use common::sql::lexer::read_quoted;
 
@@ -73,10 +71,7 @@ pub fn charset_literal(bytes: &[u8], charset: &str) -> String {
             .bytes()
             .all(|b| b.is_ascii_alphanumeric() || b == b'_')
     );
-    let mut literal = format!("_{charset} X'");
-    push_hex(bytes, &mut literal);
-    literal.push('\'');
-    literal
+    format!("_{charset} X'{}'", hex::encode_upper(bytes))
 }
 
 /// Returns a string literal for a number, date or time. Input with quotes, backslashes or
@@ -110,12 +105,6 @@ pub fn push_binary_literal(bytes: &[u8], out: &mut Vec<u8>) {
     out.push(b'\'');
 }
 
-/// Decodes hexadecimal digits into bytes.
-pub fn unhex(digits: &str) -> Option<Vec<u8>> {
-    let pair = |at: usize| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok();
-    (0..digits.len()).step_by(2).map(pair).collect()
-}
-
 /// Converts SQL text to a string, rewriting literals that are not valid UTF-8 in hexadecimal.
 pub fn sql_to_utf8(bytes: Vec<u8>) -> String {
     let bytes = match String::from_utf8(bytes) {
@@ -136,7 +125,7 @@ pub fn sql_to_utf8(bytes: Vec<u8>) -> String {
                     text.push(' ');
                 }
                 text.push_str("0x");
-                push_hex(&value, &mut text);
+                text += &hex::encode_upper(value);
             }
         }
         rest = &rest[open + length..];
@@ -149,15 +138,6 @@ pub fn sql_to_utf8(bytes: Vec<u8>) -> String {
 /// and its length including the quotes.
 pub fn parse_quoted(literal: &[u8]) -> (Vec<u8>, usize) {
     read_quoted(literal, literal.starts_with(b"'"))
-}
-
-/// Appends `bytes` as hex digits.
-pub fn push_hex(bytes: &[u8], out: &mut String) {
-    out.reserve(bytes.len() * 2);
-    for byte in bytes {
-        // Writing to a String cannot fail.
-        let _ = write!(out, "{byte:02X}");
-    }
 }
 
 #[cfg(test)]

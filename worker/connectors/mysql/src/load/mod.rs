@@ -32,8 +32,7 @@ use self::mariadb_bulk_insert::BulkParameterType;
 use self::silent_coercion_checks::CoercionCheck;
 use crate::catalog::type_mapping::{self, LoadConversion, TypeClass};
 use crate::connection::quote::{
-    database_of, push_binary_literal, push_hex, quote_ident, scalar_literal, table_name,
-    text_literal,
+    database_of, push_binary_literal, quote_ident, scalar_literal, table_name, text_literal,
 };
 use crate::connection::session::{MysqlSession, SQL_MODE, SQL_MODE_LAX, StatementOutcome};
 use crate::error::{DATA_TRUNCATED, DUPLICATE_KEY, MysqlError};
@@ -528,8 +527,7 @@ pub fn display_value(cell: Option<&[u8]>) -> String {
             text.chars().take(MAX_DISPLAY_CHARS).collect::<String>()
         ),
         Err(_) => {
-            let mut digits = String::new();
-            push_hex(&cell[..cell.len().min(MAX_DISPLAY_CHARS / 2)], &mut digits);
+            let digits = hex::encode_upper(&cell[..cell.len().min(MAX_DISPLAY_CHARS / 2)]);
             format!("X'{digits}'")
         }
     }
@@ -585,7 +583,7 @@ pub fn push_literal(cell: Option<&[u8]>, field: &LoadColumn, sql: &mut String) {
         | TypeClass::Binary
         | TypeClass::UuidOrInet => {
             sql.push_str("_binary X'");
-            push_hex(cell, sql);
+            sql.push_str(&hex::encode_upper(cell));
             sql.push('\'');
         }
     }

@@ -30,11 +30,7 @@ use crate::error::{
 
 /// Returns the transaction's XID as a hexadecimal `gtrid` literal. The `bqual` is empty.
 pub fn xid_literal(txn: &TxnId) -> String {
-    format!("X'{}'", {
-        let mut digits = String::new();
-        quote::push_hex(txn.to_string().as_bytes(), &mut digits);
-        digits
-    })
+    format!("X'{}'", hex::encode_upper(txn.to_string()))
 }
 
 impl From<MysqlError> for recovery::StatementError {

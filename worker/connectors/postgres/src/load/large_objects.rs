@@ -64,7 +64,7 @@ pub async fn read_chunks(
     for row in rows {
         let mut cells = row.into_iter().map(Option::unwrap_or_default);
         let found = cells.next().and_then(|number| number.parse().ok());
-        let bytes = cells.next().and_then(|digits| from_hex(&digits));
+        let bytes = cells.next().and_then(|digits| hex::decode(digits).ok());
         let Some((number, bytes)) = found.zip(bytes) else {
             let what = "cannot parse the OID or data of a large object returned by the source";
             return Err(Error::permanent(Code::Internal, what));
@@ -282,7 +282,7 @@ fn chunk_statements(chunk: &LargeObjectChunk) -> Vec<String> {
         statements.push(format!(
             "SELECT pg_catalog.lo_put({number}, {offset}, bytes) FROM (SELECT decode('{}', 'hex') AS bytes) \
              piece WHERE pg_catalog.lo_get({number}, {offset}, {length}) <> bytes",
-            to_hex(bytes)
+            hex::encode(bytes)
         ));
     }
     if chunk.last {
@@ -293,33 +293,4 @@ fn chunk_statements(chunk: &LargeObjectChunk) -> Vec<String> {
         ));
     }
     statements
-}
-
-fn to_hex(bytes: &[u8]) -> String {
-    const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    let digit = |value: u8| char::from(DIGITS[usize::from(value)]);
-    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
-    digits.map(digit).collect()
-}
-
-fn from_hex(digits: &str) -> Option<Vec<u8>> {
-    let value = |digit: u8| char::from(digit).to_digit(16);
-    let byte = |pair: &[u8]| match pair {
-        [high, low] => u8::try_from(value(*high)? << 4 | value(*low)?).ok(),
-        _ => None,
-    };
-    digits.as_bytes().chunks(2).map(byte).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn hex_round_trips() {
-        let bytes: Vec<u8> = (0..=255).collect();
-        assert_eq!(from_hex(&to_hex(&bytes)), Some(bytes));
-        assert_eq!(from_hex("0"), None);
-        assert_eq!(from_hex("0g"), None);
-    }
 }

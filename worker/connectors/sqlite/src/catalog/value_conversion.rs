@@ -198,9 +198,9 @@ pub fn excerpt(stored: SqliteValueRef<'_>) -> String {
             format!(" ({text:?})")
         }
         SqliteValueRef::Blob(blob) => {
-            let shown = blob.iter().take(16).map(|byte| format!("{byte:02x}"));
+            let shown = hex::encode(&blob[..blob.len().min(16)]);
             let more = if blob.len() > 16 { "…" } else { "" };
-            format!(" (x'{}{more}')", shown.collect::<String>())
+            format!(" (x'{shown}{more}')")
         }
         SqliteValueRef::Null => String::new(),
     }

@@ -58,10 +58,7 @@ fn default_literal(column: &Column, text: &str) -> String {
         {
             text.to_owned()
         }
-        CanonicalType::Bytes { .. } => {
-            let hex: String = text.bytes().map(|byte| format!("{byte:02x}")).collect();
-            format!("x'{hex}'")
-        }
+        CanonicalType::Bytes { .. } => format!("x'{}'", hex::encode(text)),
         _ => literal(text),
     }
 }

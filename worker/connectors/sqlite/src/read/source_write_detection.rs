@@ -72,7 +72,7 @@ fn read_file_state(path: &Path) -> io::Result<(String, SystemTime)> {
             format!(
                 "{} {} {}",
                 format_metadata(&wal),
-                hex(&salts[..read]),
+                hex::encode(&salts[..read]),
                 visible_frames(path)?
             )
         }
@@ -82,7 +82,11 @@ fn read_file_state(path: &Path) -> io::Result<(String, SystemTime)> {
     };
     // Bytes 24..28: change counter; 40..44: schema cookie.
     let counters = match header.len() {
-        100 => format!("{} {}", hex(&header[24..28]), hex(&header[40..44])),
+        100 => format!(
+            "{} {}",
+            hex::encode(&header[24..28]),
+            hex::encode(&header[40..44])
+        ),
         _ => "empty".to_owned(),
     };
     Ok((
@@ -102,7 +106,7 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
 fn visible_frames(path: &Path) -> io::Result<String> {
     let index = with_suffix(path, "-shm");
     match read_header(&index) {
-        Ok(header) => Ok(hex(header.get(16..20).unwrap_or_default())),
+        Ok(header) => Ok(hex::encode(header.get(16..20).unwrap_or_default())),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
         Err(error) => Err(error),
     }
@@ -124,8 +128,4 @@ fn format_metadata(metadata: &Metadata) -> String {
         metadata.mtime(),
         metadata.mtime_nsec()
     )
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

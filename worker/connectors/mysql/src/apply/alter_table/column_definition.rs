@@ -6,7 +6,7 @@ use common::schema::{CanonicalType, CellForm, Column, Engine, TableSchema};
 
 use crate::catalog::create_table_parser::definition_lines;
 use crate::catalog::type_mapping::{TypeClass, parse_enum_labels, type_class};
-use crate::connection::quote::{push_hex, quote_ident, quote_string, scalar_literal};
+use crate::connection::quote::{quote_ident, quote_string, scalar_literal};
 use crate::ddl::sql_builder;
 
 /// Each clause is empty, or starts with a space.
@@ -145,8 +145,7 @@ pub fn default_literal(column: &Column, form: CellForm, cell: &[u8]) -> Option<S
         .as_deref()
         .filter(|_| form == CellForm::Native)
         .unwrap_or("utf8mb4");
-    let mut digits = String::new();
-    push_hex(cell, &mut digits);
+    let digits = hex::encode_upper(cell);
     Some(match type_class(&column.native_type) {
         TypeClass::EnumOrSet if form == CellForm::Native => {
             let (mut labels, number) = (parse_enum_labels(&column.native_type), number?);

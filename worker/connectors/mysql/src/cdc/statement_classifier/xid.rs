@@ -2,8 +2,6 @@
 
 use std::fmt;
 
-use crate::connection::quote::unhex;
-
 /// The identifier of an XA transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Xid {
@@ -29,9 +27,9 @@ impl fmt::Display for Xid {
 pub(super) fn parse_xid(sql: &str) -> Option<Xid> {
     let mut parts = sql.split('\'');
     parts.next()?;
-    let gtrid = unhex(parts.next()?)?;
+    let gtrid = hex::decode(parts.next()?).ok()?;
     parts.next()?;
-    let bqual = unhex(parts.next()?)?;
+    let bqual = hex::decode(parts.next()?).ok()?;
     let format = parts.next()?.trim_start_matches(',').trim();
     Some(Xid {
         format: format.split_whitespace().next()?.parse().ok()?,

@@ -13,7 +13,7 @@ use jiff::civil::{DateTime, datetime};
 use uuid::Uuid;
 
 use crate::catalog::type_mapping::{TypeClass, type_class};
-use crate::connection::quote::{push_hex, quote_ident};
+use crate::connection::quote::quote_ident;
 use crate::connection::session::TextRow;
 
 /// Maximum number of probes for one segment in one round.
@@ -318,8 +318,7 @@ fn characters_between(low: char, high: char) -> Vec<char> {
 /// Formats text as an expression that compares with `column` even if its character set lacks a
 /// character.
 fn text_probe(column: &Column, text: &str) -> String {
-    let mut hex = String::new();
-    push_hex(text.as_bytes(), &mut hex);
+    let hex = hex::encode_upper(text.as_bytes());
     match (&column.charset, &column.collation) {
         (Some(charset), Some(collation)) if charset != "utf8mb4" => {
             format!(

@@ -26,7 +26,7 @@ use mysql_async::Value;
 use super::{hash_classes, keyless_table_snapshot};
 use crate::catalog::type_mapping;
 use crate::connection::bulk_read_client::TextProtocolClient;
-use crate::connection::quote::{push_hex, quote_ident, table_name};
+use crate::connection::quote::{quote_ident, table_name};
 use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
 use crate::error::{MysqlError, is_cancellation};
 
@@ -399,9 +399,8 @@ impl ReadValidator {
         if let Some(charset) = &column.converted_from
             && std::str::from_utf8(bytes).is_err()
         {
-            let mut shown = String::new();
             let raw = bytes.strip_suffix(b"\xFF").unwrap_or(bytes);
-            push_hex(&raw[..raw.len().min(MAX_DISPLAY_BYTES)], &mut shown);
+            let shown = hex::encode_upper(&raw[..raw.len().min(MAX_DISPLAY_BYTES)]);
             let what = format!(
                 "column {} contains text that cannot be converted from character set \
                  {charset} to Unicode: X'{shown}'",

@@ -182,13 +182,8 @@ impl ValueFormat for PgValueFormat {
                 out.resize(out.len() + missing, b' ');
             }
             TextConversion::Hex => {
-                const DIGITS: &[u8; 16] = b"0123456789abcdef";
-                out.reserve(canonical.len() * 2 + 3);
                 out.extend_from_slice(BYTEA_PREFIX);
-                for byte in canonical {
-                    out.push(DIGITS[usize::from(byte >> 4)]);
-                    out.push(DIGITS[usize::from(byte & 15)]);
-                }
+                append_hex(canonical, out);
             }
             TextConversion::Bits => {
                 let number: u64 = text()
@@ -221,16 +216,18 @@ impl ValueFormat for PgValueFormat {
     }
 }
 
+/// Appends `bytes` to `out` as hexadecimal digits, without a temporary string.
+pub fn append_hex(bytes: &[u8], out: &mut Vec<u8>) {
+    let start = out.len();
+    out.resize(start + bytes.len() * 2, 0);
+    hex::encode_to_slice(bytes, &mut out[start..]).expect("the slice has two digits for each byte");
+}
+
 /// Decodes a `bytea` value in the hex format (`\x…`) into `out`.
 pub fn decode_bytea(text: &[u8], out: &mut Vec<u8>) -> Option<()> {
-    let digit = |byte: u8| char::from(byte).to_digit(16).map(|digit| digit as u8);
-    let digits = text.strip_prefix(b"\\x")?;
-    out.reserve(digits.len() / 2);
-    for pair in digits.chunks(2) {
-        let [high, low] = pair else { return None };
-        out.push(digit(*high)? << 4 | digit(*low)?);
-    }
-    Some(())
+    let (digits, start) = (text.strip_prefix(b"\\x")?, out.len());
+    out.resize(start + digits.len() / 2, 0);
+    hex::decode_to_slice(digits, &mut out[start..]).ok()
 }
 
 /// Formats a number as `money` in the C locale: `-1234.50` becomes `-$1,234.50`. So does

@@ -225,10 +225,7 @@ pub fn to_sql_literal(render: TextConversion, width: Option<usize>, cell: &[u8])
             let cell = batch.cells().next().flatten();
             text(cell.filter(|_| decoded.is_ok()).unwrap_or_default())
         }
-        TextConversion::Hex => {
-            let digits: String = cell.iter().map(|byte| format!("{byte:02x}")).collect();
-            format!("'\\x{digits}'")
-        }
+        TextConversion::Hex => format!("'\\x{}'", hex::encode(cell)),
         TextConversion::Bits => {
             let number: u64 = String::from_utf8_lossy(cell).parse().unwrap_or(0);
             format!("B'{number:0width$b}'", width = width.unwrap_or(1))

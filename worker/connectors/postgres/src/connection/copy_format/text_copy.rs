@@ -10,6 +10,7 @@ use connector_base::shared::byte_search;
 use connector_base::{Error, Result};
 
 use super::column_codec::CopyCodec;
+use crate::catalog::value_format::{append_hex, decode_bytea};
 
 /// Largest value that the server accepts, in bytes, as limited by its MaxAllocSize.
 const SERVER_CELL_MAX: usize = 0x3fff_ffff - 64;
@@ -128,20 +129,10 @@ pub fn decode_cell(
         CopyCodec::Escaped => batch.push(cell),
         CopyCodec::Text => batch.push_with(|out| unescape(cell, out)),
         CopyCodec::Hex => {
-            let digits = cell
-                .strip_prefix(b"\\x")
-                .ok_or("bytea value does not start with \\x")?;
-            let mut is_valid = digits.len().is_multiple_of(2);
-            batch.push_with(|out| {
-                for pair in digits.chunks_exact(2) {
-                    match hex_digit(pair[0]).zip(hex_digit(pair[1])) {
-                        Some((high, low)) => out.push(high << 4 | low),
-                        None => is_valid = false,
-                    }
-                }
-            });
+            let mut is_valid = false;
+            batch.push_with(|out| is_valid = decode_bytea(cell, out).is_some());
             if !is_valid {
-                return Err("bytea value is not valid hexadecimal");
+                return Err("bytea value is not in the hex format");
             }
         }
         CopyCodec::Bits(_) => {
@@ -152,15 +143,6 @@ pub fn decode_cell(
         }
     }
     Ok(())
-}
-
-fn hex_digit(byte: u8) -> Option<u8> {
-    match byte {
-        b'0'..=b'9' => Some(byte - b'0'),
-        b'a'..=b'f' => Some(byte - b'a' + 10),
-        b'A'..=b'F' => Some(byte - b'A' + 10),
-        _ => None,
-    }
 }
 
 /// Appends `cell` to `out` with the backslash escapes of COPY decoded.
@@ -278,14 +260,7 @@ impl<'a> TextCopyEncoder<'a> {
     fn encode_chunk(&self, chunk: &[u8], out: &mut Vec<u8>) -> Result<()> {
         match self.fields[self.column].shape {
             CopyCodec::Escaped => out.extend_from_slice(chunk),
-            CopyCodec::Hex => {
-                const DIGITS: &[u8; 16] = b"0123456789abcdef";
-                out.reserve(chunk.len() * 2);
-                for byte in chunk {
-                    out.push(DIGITS[usize::from(byte >> 4)]);
-                    out.push(DIGITS[usize::from(byte & 15)]);
-                }
-            }
+            CopyCodec::Hex => append_hex(chunk, out),
             CopyCodec::Text | CopyCodec::Bits(_) => {
                 if chunk.contains(&0) {
                     return Err(self.unrepresentable_error(

@@ -303,18 +303,14 @@ pub fn bound_condition(
 
 /// Encodes a key value as the text of a range bound. Returns `None` for NULL and for invalid UTF-8.
 pub fn encode_bound(stored: SqliteValueRef<'_>) -> Option<String> {
-    let hex = |bytes: &[u8]| {
-        bytes
-            .iter()
-            .map(|byte| format!("{byte:02x}"))
-            .collect::<String>()
-    };
     match stored {
         SqliteValueRef::Null => None,
         SqliteValueRef::Int(int) => Some(format!("i{int}")),
-        SqliteValueRef::Real(real) => Some(format!("r{}", hex(&real.to_bits().to_be_bytes()))),
+        SqliteValueRef::Real(real) => {
+            Some(format!("r{}", hex::encode(real.to_bits().to_be_bytes())))
+        }
         SqliteValueRef::Text(text) => Some(format!("t{}", std::str::from_utf8(text).ok()?)),
-        SqliteValueRef::Blob(blob) => Some(format!("b{}", hex(blob))),
+        SqliteValueRef::Blob(blob) => Some(format!("b{}", hex::encode(blob))),
     }
 }
 
@@ -323,10 +319,7 @@ fn decode_bound(text: &str) -> std::result::Result<SqliteValue, String> {
     match bytes.first() {
         Some(class @ (b'r' | b'b')) => {
             let mut cell = vec![*class];
-            for pair in bytes[1..].chunks(2) {
-                let pair = std::str::from_utf8(pair).map_err(|_| "expected hexadecimal digits")?;
-                cell.push(u8::from_str_radix(pair, 16).map_err(|_| "expected hexadecimal digits")?);
-            }
+            cell.extend(hex::decode(&bytes[1..]).map_err(|_| "expected hexadecimal digits")?);
             read_tagged(&cell).map(SqliteValueRef::to_value)
         }
         _ => read_tagged(bytes).map(SqliteValueRef::to_value),

@@ -123,16 +123,13 @@ async fn attribute<W: TableWriter>(
 fn parse_row(row: &[Option<String>]) -> Option<(usize, OwnedRow)> {
     let (index, values) = row.split_first()?;
     let values = values.iter().map(|value| match value {
-        Some(digits) => decode_hex(digits).map(Some),
+        Some(digits) => hex::decode(digits)
+            .ok()
+            .map(|cell| Some(cell.into_boxed_slice())),
         None => Some(None),
     });
     Some((
         index.as_ref()?.parse().ok()?,
         values.collect::<Option<_>>()?,
     ))
-}
-
-fn decode_hex(digits: &str) -> Option<Box<[u8]>> {
-    let byte = |at: usize| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok();
-    (0..digits.len()).step_by(2).map(byte).collect()
 }

@@ -325,11 +325,7 @@ impl BinlogColumnDecoder {
     }
 
     fn conversion_error(&self, raw: &[u8]) -> Error {
-        let shown: String = raw
-            .iter()
-            .take(40)
-            .map(|byte| format!("{byte:02X}"))
-            .collect();
+        let shown = hex::encode_upper(&raw[..raw.len().min(40)]);
         let what = format!(
             "column {} contains text that cannot be converted from character set {} to \
              Unicode: X'{shown}'",
