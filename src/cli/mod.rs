@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use clap::builder::BoolishValueParser;
 use clap::{ArgAction, Args, Parser, Subcommand, ValueEnum};
+use common::base::duration::parse_duration;
 use control::state::Phase;
 
 pub use self::backup_and_restore_args::{
@@ -549,11 +550,6 @@ pub struct DocsArgs {
     /// Pages to generate: `reference`, `errors`, `cli` or `types`
     pub kind: String,
     pub dir: PathBuf,
-}
-
-fn parse_duration(text: &str) -> Result<Duration, String> {
-    humantime::parse_duration(text)
-        .map_err(|error| format!("{error}; specify a number and a unit, such as 90s or 10m"))
 }
 
 fn phase_names() -> String {

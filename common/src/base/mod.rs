@@ -4,6 +4,7 @@
 pub mod byte_size;
 pub mod count_formatting;
 pub mod did_you_mean;
+pub mod duration;
 pub mod error_code;
 pub mod failure_json;
 pub mod fault_injection;

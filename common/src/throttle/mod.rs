@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::rate_and_duration_parsing::{
     MetricValue, format_bytes_rate, format_duration_ms, format_rows_rate, parse_bytes_rate,
-    parse_duration_ms, parse_rows_rate,
+    parse_rows_rate,
 };
 pub use self::reasons::{Kind, ThrottleReason, ThrottleRecord};
 pub use self::scheduled_limit_forecast::{ScheduledLimit, estimate_remaining_ms, forecast_limits};

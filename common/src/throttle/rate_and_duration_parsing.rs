@@ -124,22 +124,6 @@ fn require_positive(rate: u64) -> Result<u64, String> {
     }
 }
 
-/// Parses a duration such as `2.5s`, `500ms`, `10m` or `1h` into milliseconds.
-pub fn parse_duration_ms(text: &str) -> Result<u64, String> {
-    let wrong =
-        || format!("{text:?} is not a valid duration; use a value such as \"5s\" or \"500ms\"");
-    let (number, unit) = split_unit(text.trim());
-    let factor = match unit {
-        "ms" => 1,
-        "s" => 1_000,
-        "m" | "min" => 60_000,
-        "h" => 3_600_000,
-        _ => return Err(wrong()),
-    };
-    let number = parse_thousandths(number).ok_or_else(wrong)?;
-    Ok(number.checked_mul(factor).ok_or_else(wrong)? / 1_000)
-}
-
 /// Formats a count, with a `k` or `M` suffix if that is exact: `50k`, `1500`.
 pub fn abbreviate_count(number: u64) -> String {
     match number {
@@ -169,7 +153,7 @@ pub fn format_bytes_rate(bytes: u64) -> String {
     }
 }
 
-/// Formats milliseconds in the syntax that [`parse_duration_ms`] accepts.
+/// Formats milliseconds in the syntax that [`crate::base::duration`] accepts.
 pub fn format_duration_ms(ms: u64) -> String {
     match ms {
         ms if ms >= 3_600_000 && ms % 3_600_000 == 0 => format!("{}h", ms / 3_600_000),
@@ -182,6 +166,7 @@ pub fn format_duration_ms(ms: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::duration::parse_duration_ms;
 
     #[test]
     fn rates_and_durations_round_trip() {
@@ -220,9 +205,6 @@ mod tests {
         }
         for text in ["200MB", "5/s", "0MB/s", "MB/s"] {
             assert!(parse_bytes_rate(text).is_err(), "{text:?}");
-        }
-        for text in ["5", "s", "5d", ".5s"] {
-            assert!(parse_duration_ms(text).is_err(), "{text:?}");
         }
     }
 

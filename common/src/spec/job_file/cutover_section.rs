@@ -1,6 +1,7 @@
 //! Parses the `[cutover]` section of a job file: limits, the write block method and hooks.
 
 use super::{ConfigNode, ConfigValue, Fields, JobFileParser, accepted_keys, join_path};
+use crate::base::duration::parse_duration_ms;
 use crate::cutover::{CutoverOptions, Hook, HookKind, HookRun, LoginProbe, WriteBlockMethod};
 
 /// The default timeout of a hook.
@@ -125,25 +126,4 @@ impl JobFileParser {
         }
         words
     }
-}
-
-/// Parses a duration such as `500ms`, `30s`, `10m`, `24h` or `7d` into milliseconds.
-pub fn parse_duration_ms(text: &str) -> Result<u64, String> {
-    let wrong = || {
-        format!(
-            "{text:?} is not a valid duration: use a number with ms, s, m, h or d, as in \"30s\""
-        )
-    };
-    let split = text.find(|c: char| !c.is_ascii_digit()).ok_or_else(wrong)?;
-    let (digits, unit) = text.split_at(split);
-    let factor: u64 = match unit.trim() {
-        "ms" => 1,
-        "s" => 1_000,
-        "m" | "min" => 60_000,
-        "h" => 3_600_000,
-        "d" => 86_400_000,
-        _ => return Err(wrong()),
-    };
-    let number: u64 = digits.parse().map_err(|_| wrong())?;
-    number.checked_mul(factor).ok_or_else(wrong)
 }

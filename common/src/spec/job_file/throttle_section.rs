@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 
 use super::accepted_keys::{self, Section};
 use super::{ConfigNode, ConfigValue, Fields, FileProblem, JobFileParser, has_password, join_path};
+use crate::base::duration::parse_duration_ms;
 use crate::engine::driver_url_conversion;
 use crate::spec::job::Endpoint;
 use crate::throttle::{
     LoadLimits, MetricValue, MonitoredSide, RateLimit, Replica, ThrottleSettings, TimeOfDay,
-    TimeWindow, Weekdays, is_time_zone, parse_bytes_rate, parse_duration_ms, parse_rows_rate,
+    TimeWindow, Weekdays, is_time_zone, parse_bytes_rate, parse_rows_rate,
 };
 
 /// Parses a value tree that contains only the `throttle` and `windows` keys.
