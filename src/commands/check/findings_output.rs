@@ -128,7 +128,7 @@ pub fn render_text(assessment: &Assessment, checks: &[Check]) -> String {
     }
 }
 
-pub fn render_html(assessment: &Assessment) -> String {
+pub fn render_html(assessment: &Assessment) -> maud::Markup {
     let row = |(heading, headline, details): (&str, String, Vec<String>)| {
         vec![
             HtmlCell::Text(heading.to_owned()),

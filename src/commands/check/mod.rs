@@ -275,16 +275,13 @@ fn render_html(
     };
     let rows: Vec<Vec<HtmlCell>> = checks.iter().map(row).collect();
     let headers = ["check", "side", "result", "found", "impact", "fix"];
-    let table = html::render_table("checks", &headers, &rows);
-    let urls = format!(
-        "<p>{} → {}</p>\n",
-        html::escape(source),
-        html::escape(target)
-    );
-    let findings = assessment
-        .map(findings_output::render_html)
-        .unwrap_or_default();
-    html::render_page("sterna check", &format!("{urls}{counts}{table}{findings}"))
+    let body = maud::html! {
+        p { (source) " → " (target) }
+        (counts)
+        (html::render_table("checks", &headers, &rows))
+        @if let Some(assessment) = assessment { (findings_output::render_html(assessment)) }
+    };
+    html::render_page("sterna check", &body)
 }
 
 #[cfg(test)]

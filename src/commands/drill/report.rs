@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use common::base::error_code::Failure;
 use control::status::PartitionCounts;
+use maud::Markup;
 use serde::Serialize;
 
 use super::comparison::TableComparison;
 use super::job_watch::JobWatch;
 use super::scenario::{Action, Scenario};
-use crate::output::html::{self, HtmlCell, escape};
+use crate::output::html::{self, HtmlCell};
 use crate::output::{self, format_count, format_duration, plural};
 
 const SCENARIO_HEADERS: [&str; 8] = [
@@ -214,17 +215,18 @@ impl<Report> DrillReport<Report> {
     }
 
     /// Returns the HTML page around a suite's `details`.
-    pub fn render_page(&self, conclusion: &str, details: &str) -> String {
+    pub fn render_page(&self, conclusion: &str, details: &Markup) -> String {
         let data = match (&self.source, &self.target) {
-            (Some(source), Some(target)) => escape(&format!("{source} → {target}")),
+            (Some(source), Some(target)) => format!("{source} → {target}"),
             _ => "Sample data".to_owned(),
         };
-        let (class, seed) = (html_class(self.passed), self.seed);
-        let (conclusion, replay) = (escape(conclusion), escape(&self.replay));
-        let body = format!(
-            "<p class=\"{class}\">{conclusion}</p>\n<p class=\"soft\">{data}, seed {seed}</p>\n\
-             {details}<h2>Replay</h2>\n<pre>{replay}</pre>\n"
-        );
+        let body = maud::html! {
+            p class=(html_class(self.passed)) { (conclusion) }
+            p.soft { (data) ", seed " (self.seed) }
+            (details)
+            h2 { "Replay" }
+            pre { (self.replay) }
+        };
         html::render_page("Sterna fault drill", &body)
     }
 }
@@ -272,26 +274,25 @@ impl SuiteReport for DrillReport<ScenarioReport> {
             (label, format_count(total), html_class(total == 0))
         };
         let longest = self.scenarios.iter().filter_map(|s| s.recovery_ms).max();
-        let mut body = html::render_counts(&[
+        let counts = html::render_counts(&[
             rows("Rows lost", |scenario| scenario.rows_lost),
             rows("Rows duplicated", |scenario| scenario.rows_duplicated),
             rows("Rows unexpected", |scenario| scenario.rows_unexpected),
             ("Longest recovery", format_ms(longest), ""),
         ]);
-        body += &html_table("Scenarios", &SCENARIO_HEADERS, self.summary_rows());
-        for scenario in self.scenarios.iter().filter(|scenario| !scenario.passed) {
-            body += &format!("<h2>{} failed</h2>\n", scenario.name);
-            for problem in &scenario.problems {
-                body += &format!("<p>{}</p>\n", escape(problem));
+        let fault_headers = ["Scenario", "Fault", "Fault point", "#Recovery"];
+        let body = maud::html! {
+            (counts)
+            (html_table("Scenarios", &SCENARIO_HEADERS, self.summary_rows()))
+            @for scenario in self.scenarios.iter().filter(|scenario| !scenario.passed) {
+                h2 { (scenario.name) " failed" }
+                @for problem in &scenario.problems { p { (problem) } }
+                @let tables = scenario.differing_table_rows();
+                @if !tables.is_empty() { (html_table("Tables that differ", &TABLE_HEADERS, tables)) }
             }
-            let tables = scenario.differing_table_rows();
-            if !tables.is_empty() {
-                body += &html_table("Tables that differ", &TABLE_HEADERS, tables);
-            }
-        }
-        let headers = ["Scenario", "Fault", "Fault point", "#Recovery"];
-        body += "<h2>Faults</h2>\n";
-        body += &html_table("Injected faults", &headers, self.fault_rows());
+            h2 { "Faults" }
+            (html_table("Injected faults", &fault_headers, self.fault_rows()))
+        };
         self.render_page(&self.conclusion(), &body)
     }
 }
@@ -315,7 +316,7 @@ pub fn text_table(headers: &[&str], rows: Vec<Vec<String>>) -> String {
     output::render_table(&Vec::from_iter(headers.iter().map(String::as_str)), rows)
 }
 
-pub fn html_table(caption: &str, headers: &[&str], rows: Vec<Vec<String>>) -> String {
+pub fn html_table(caption: &str, headers: &[&str], rows: Vec<Vec<String>>) -> Markup {
     let cell = |(header, text): (&&str, String)| {
         if header.starts_with('#') {
             HtmlCell::Number(text)

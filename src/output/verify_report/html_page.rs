@@ -2,76 +2,77 @@
 //! differences.
 
 use common::verify::{DifferenceKind, RowDifference};
+use maud::{Markup, html};
 
 use super::text::format_key;
 use super::{VerifyOutcome, VerifyReport};
-use crate::output::html::{self, HtmlCell};
+use crate::output::html::{HtmlCell, render_counts, render_page, render_table};
 use crate::output::{self, note_merging, plural};
 
 /// Legend of the classes of difference, for readers who did not run the verification themselves.
-const LEGEND: &str = "<h2>Legend</h2>\n\
-     <dl>\n\
-     <dt>missing</dt><dd>the row exists only on the source</dd>\n\
-     <dt>extra</dt><dd>the row exists only on the target</dd>\n\
-     <dt>different</dt><dd>the key exists on both sides, but column values differ</dd>\n\
-     <dt>representation</dt><dd>the values are equal but stored in different formats, such as \
-     JSON with a different key order; not counted as different</dd>\n\
-     <dt>in flight</dt><dd>the row kept changing during the comparison, so the result is \
-     inconclusive</dd>\n\
-     </dl>\n";
+const LEGEND: [(&str, &str); 5] = [
+    ("missing", "the row exists only on the source"),
+    ("extra", "the row exists only on the target"),
+    (
+        "different",
+        "the key exists on both sides, but column values differ",
+    ),
+    (
+        "representation",
+        "the values are equal but stored in different formats, such as JSON with a different key \
+         order; not counted as different",
+    ),
+    (
+        "in flight",
+        "the row kept changing during the comparison, so the result is inconclusive",
+    ),
+];
 
 /// Renders the verification report as a complete HTML document.
 pub fn render_html(report: &VerifyReport<'_>) -> String {
-    let mut body = String::new();
     let class = match report.outcome() {
         VerifyOutcome::Equal => "good",
         VerifyOutcome::RowsDiffer | VerifyOutcome::SchemaDiffers => "bad",
         VerifyOutcome::Inconclusive => "warn",
     };
-    let paragraph = |class: &str, text: &str| {
-        let text = html::escape(text);
-        format!("<p class=\"{class}\">{text}</p>\n")
+    let (status, next_steps) = (report.status, report.next_steps());
+    let body = html! {
+        p class=(class) { (report.summary()) }
+        p.soft { (status.target) " compared with " (status.source) }
+        (counts_section(report))
+        p.soft {
+            (plural(report.verify.tables.len() as u64, "table"))
+            " in " (output::format_duration(report.elapsed()))
+            "; finished at " (format_utc(status.ended_at_ms.unwrap_or(status.now_ms).0))
+        }
+        @if report.verify.sampled {
+            p.warn { "Only a sample of the key ranges was compared; the other ranges may differ." }
+        }
+        @for group in report.inventory.describe_omissions() { p.warn { "Not compared:  " (group) } }
+        @if !next_steps.is_empty() {
+            h2 { "What to do next" }
+            pre { (next_steps.join("\n")) }
+        }
+        (tables_section(report))
+        (schema_section(report))
+        (differences_section(report))
+        @for note in note_merging::merge_similar(status.notes.iter().map(String::as_str)) {
+            p { "Note: " (note) }
+        }
+        h2 { "Legend" }
+        dl { @for (class, meaning) in LEGEND { dt { (class) } dd { (meaning) } } }
     };
-    body.push_str(&paragraph(class, &report.summary()));
-    let urls = format!(
-        "{} compared with {}",
-        report.status.target, report.status.source
-    );
-    body.push_str(&paragraph("soft", &urls));
-    body.push_str(&counts_section(report));
-    let took = format!(
-        "{} in {}; finished at {}",
-        plural(report.verify.tables.len() as u64, "table"),
-        output::format_duration(report.elapsed()),
-        format_utc(report.status.ended_at_ms.unwrap_or(report.status.now_ms).0),
-    );
-    body.push_str(&paragraph("soft", &took));
-    if report.verify.sampled {
-        let what = "Only a sample of the key ranges was compared; the other ranges may differ.";
-        body.push_str(&paragraph("warn", what));
-    }
-    for group in report.inventory.describe_omissions() {
-        body.push_str(&paragraph("warn", &format!("Not compared:  {group}")));
-    }
-    body.push_str(&next_steps_section(report));
-    body.push_str(&tables_section(report));
-    body.push_str(&schema_section(report));
-    body.push_str(&differences_section(report));
-    for note in note_merging::merge_similar(report.status.notes.iter().map(String::as_str)) {
-        body.push_str(&paragraph("", &format!("Note: {note}")));
-    }
-    body.push_str(LEGEND);
-    html::render_page(&format!("Verification of {}", report.status.job), &body)
+    render_page(&format!("Verification of {}", status.job), &body)
 }
 
-fn counts_section(report: &VerifyReport<'_>) -> String {
+fn counts_section(report: &VerifyReport<'_>) -> Markup {
     let counts = report.counts();
     let (at_source, at_target) = report.row_counts();
     let class = |number: u64, class: &'static str| if number > 0 { class } else { "" };
     let schema = report.verify.schema.len() as u64;
     let entry =
         |label, number: u64, color| (label, output::format_count(number), class(number, color));
-    html::render_counts(&[
+    render_counts(&[
         entry("source rows", at_source, ""),
         entry("target rows", at_target, ""),
         entry("missing", counts.missing, "bad"),
@@ -83,19 +84,7 @@ fn counts_section(report: &VerifyReport<'_>) -> String {
     ])
 }
 
-fn next_steps_section(report: &VerifyReport<'_>) -> String {
-    let steps = report.next_steps();
-    if steps.is_empty() {
-        return String::new();
-    }
-    let lines: Vec<String> = steps.iter().map(|step| html::escape(step)).collect();
-    format!(
-        "<h2>What to do next</h2>\n<pre>{}</pre>\n",
-        lines.join("\n")
-    )
-}
-
-fn tables_section(report: &VerifyReport<'_>) -> String {
+fn tables_section(report: &VerifyReport<'_>) -> Markup {
     let headers = [
         "Table",
         "Target table",
@@ -126,19 +115,13 @@ fn tables_section(report: &VerifyReport<'_>) -> String {
         ]
     });
     let rows: Vec<_> = rows.collect();
-    format!(
-        "<h2>Tables</h2>\n{}",
-        html::render_table(
-            "Rows compared and differences found, by table",
-            &headers,
-            &rows
-        )
-    )
+    let caption = "Rows compared and differences found, by table";
+    html! { h2 { "Tables" } (render_table(caption, &headers, &rows)) }
 }
 
-fn schema_section(report: &VerifyReport<'_>) -> String {
+fn schema_section(report: &VerifyReport<'_>) -> Markup {
     if report.verify.schema.is_empty() {
-        return String::new();
+        return Markup::default();
     }
     let rows = report.verify.schema.iter().map(|diff| {
         let side = |value: &Option<String>| match value {
@@ -156,32 +139,25 @@ fn schema_section(report: &VerifyReport<'_>) -> String {
     let headers = ["Object", "Kind", "Name", "Expected", "Found"];
     let rows: Vec<_> = rows.collect();
     let caption = "Definitions expected from the source schema and found on the target";
-    format!(
-        "<h2>Schema</h2>\n{}",
-        html::render_table(caption, &headers, &rows)
-    )
+    html! { h2 { "Schema" } (render_table(caption, &headers, &rows)) }
 }
 
-fn differences_section(report: &VerifyReport<'_>) -> String {
+fn differences_section(report: &VerifyReport<'_>) -> Markup {
     let rows: Vec<_> = { report.differences() }
         .flat_map(|(table, diff)| difference_rows(table, diff))
         .collect();
     if rows.is_empty() {
-        return String::new();
+        return Markup::default();
     }
     let headers = ["Table", "Key", "Class", "Column", "Source", "Target"];
     let caption = "Rows that differ, column by column";
-    let mut section = format!(
-        "<h2>Differences</h2>\n{}",
-        html::render_table(caption, &headers, &rows)
-    );
-    if report.verify.untold > 0 {
-        let untold = output::plural(report.verify.untold, "more difference");
-        section.push_str(&format!(
-            "<p class=\"soft\">{untold} counted but not listed.</p>\n"
-        ));
+    html! {
+        h2 { "Differences" }
+        (render_table(caption, &headers, &rows))
+        @if report.verify.untold > 0 {
+            p.soft { (plural(report.verify.untold, "more difference")) " counted but not listed." }
+        }
     }
-    section
 }
 
 fn difference_rows(table: &str, diff: &RowDifference) -> Vec<Vec<HtmlCell>> {

@@ -6,6 +6,7 @@ use common::base::error_code::Failure;
 use common::cutover::Side;
 use control::state::CutoverStep;
 use control::status::StepDuration;
+use maud::Markup;
 use serde::Serialize;
 
 use super::history::{Anomalies, History};
@@ -13,7 +14,7 @@ use crate::commands::drill::report::{
     DrillReport, SuiteReport, format_ms, html_class, html_table, text_table, verdict,
 };
 use crate::commands::drill::scenario::Action;
-use crate::output::html::{self, escape};
+use crate::output::html;
 use crate::output::{format_count, plural};
 
 const SCENARIO_HEADERS: [&str; 8] = [
@@ -156,11 +157,7 @@ impl LiveReport {
         ]
     }
 
-    fn render_details(&self) -> String {
-        let mut body = format!("<h2>{}</h2>\n", self.name);
-        for problem in &self.problems {
-            body += &format!("<p class=\"bad\">{}</p>\n", escape(problem));
-        }
+    fn render_details(&self) -> Markup {
         let switches = self.switches.iter().map(|switch| {
             let suffix = if switch.rolled_back {
                 ", rolled back"
@@ -180,21 +177,24 @@ impl LiveReport {
             "#Measured downtime",
             "#Reported downtime",
         ];
-        body += &html_table("Switches", &headers, switches.collect());
-        if !self.faults.is_empty() {
-            let faults = self.faults.iter().map(|fault| {
-                let recovery = format_ms(fault.recovery_ms);
-                vec![
-                    fault.moment(),
-                    fault.description.clone(),
-                    fault.point.clone(),
-                    recovery,
-                ]
-            });
-            let headers = ["During", "Fault", "Fault point", "#Recovery"];
-            body += &html_table("Injected faults", &headers, faults.collect());
+        let faults = self.faults.iter().map(|fault| {
+            let recovery = format_ms(fault.recovery_ms);
+            vec![
+                fault.moment(),
+                fault.description.clone(),
+                fault.point.clone(),
+                recovery,
+            ]
+        });
+        let fault_headers = ["During", "Fault", "Fault point", "#Recovery"];
+        maud::html! {
+            h2 { (self.name) }
+            @for problem in &self.problems { p.bad { (problem) } }
+            (html_table("Switches", &headers, switches.collect()))
+            @if !self.faults.is_empty() {
+                (html_table("Injected faults", &fault_headers, faults.collect()))
+            }
         }
-        body
     }
 }
 
@@ -230,7 +230,7 @@ impl SuiteReport for DrillReport<LiveReport> {
         let count = |label, total: u64| (label, format_count(total), html_class(total == 0));
         let overlaps = self.scenarios.iter().any(|it| it.both_sides_writable);
         let downtime = self.scenarios.iter().map(|it| it.write_downtime_ms).max();
-        let mut body = html::render_counts(&[
+        let counts = html::render_counts(&[
             count("Transactions lost", self.total(|it| it.transactions_lost)),
             count(
                 "Transactions duplicated",
@@ -243,8 +243,11 @@ impl SuiteReport for DrillReport<LiveReport> {
             ),
             ("Longest write downtime", format_ms(downtime), ""),
         ]);
-        body += &html_table("Scenarios", &SCENARIO_HEADERS, self.summary_rows());
-        body.extend(self.scenarios.iter().map(LiveReport::render_details));
+        let body = maud::html! {
+            (counts)
+            (html_table("Scenarios", &SCENARIO_HEADERS, self.summary_rows()))
+            @for scenario in &self.scenarios { (scenario.render_details()) }
+        };
         self.render_page(&self.conclusion(), &body)
     }
 }
