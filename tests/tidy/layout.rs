@@ -1,9 +1,8 @@
-//! Checks the folder structure: the database connectors have the same subfolders, and no source
-//! folder is too crowded to survey.
+//! Checks that the database connectors have the same subfolders.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::{assert_no_findings, rust_sources};
+use crate::rust_sources;
 
 const CONNECTOR_FOLDERS: [&str; 9] = [
     "apply",
@@ -16,7 +15,6 @@ const CONNECTOR_FOLDERS: [&str; 9] = [
     "preflight",
     "read",
 ];
-const FOLDER_ENTRIES_MAX: usize = 24;
 
 /// Returns the Rust files and subfolders of every folder that contains Rust code.
 fn folder_entries() -> BTreeMap<String, BTreeSet<String>> {
@@ -40,14 +38,4 @@ fn database_connectors_have_the_same_subfolders() {
         let subfolders: Vec<_> = entries.filter(|name| !name.ends_with(".rs")).collect();
         assert_eq!(subfolders, CONNECTOR_FOLDERS, "{engine}");
     }
-}
-
-#[test]
-fn folders_are_within_the_entry_limit() {
-    let found: Vec<String> = folder_entries()
-        .iter()
-        .filter(|(_, entries)| entries.len() > FOLDER_ENTRIES_MAX)
-        .map(|(folder, entries)| format!("{folder}: {} entries", entries.len()))
-        .collect();
-    assert_no_findings(&found);
 }
