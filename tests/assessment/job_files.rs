@@ -51,10 +51,7 @@ async fn written_job_keeps_options_and_matches_the_schema() {
     let Some(python) = python_with("jsonschema", &["jsonschema", "tomli"]) else {
         return test_support::skip::report_skip("jsonschema cannot be installed");
     };
-    let schema = concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/docs/reference/job-file.schema.json"
-    );
+    let schema = test_support::project_file("docs/reference/job-file.schema.json");
     for (from, to) in [
         ("", ""),
         ("rename", "renamed"),
@@ -64,7 +61,7 @@ async fn written_job_keeps_options_and_matches_the_schema() {
     ] {
         std::fs::write(job.job_path(), text.replace(from, to)).expect("writable");
         let output = Command::new(&python)
-            .args(["-c", VALIDATE, schema, &job.job_path()])
+            .args(["-c", VALIDATE, &schema, &job.job_path()])
             .output()
             .expect("Python runs");
         assert_eq!(

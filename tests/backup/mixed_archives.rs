@@ -1,17 +1,26 @@
 //! Archives that mix sources and table selections.
 
-use common::archive::Manifest;
+use serde_json::Value;
+use sha2::{Digest, Sha256};
 use test_support::data::dataset::sqlite_exec;
 use test_support::oracle::assert_equal;
 
 use super::BackupFixture;
 
-fn edit_manifest(fixture: &BackupFixture, backup: &str, edit: impl FnOnce(&mut Manifest)) {
+/// Edits a manifest and renews its last key, the checksum of all preceding lines.
+fn edit_manifest(fixture: &BackupFixture, backup: &str, edit: impl FnOnce(&mut Value)) {
     let path = fixture.manifest_path(backup);
     let text = std::fs::read(&path).expect("readable");
-    let mut manifest = Manifest::parse(backup, &text).expect("valid");
+    let mut manifest: Value = serde_json::from_slice(&text).expect("valid");
+    manifest
+        .as_object_mut()
+        .expect("an object")
+        .remove("sha256");
     edit(&mut manifest);
-    std::fs::write(path, manifest.to_text()).expect("writable");
+    let body = format!("{manifest:#}").replace("\n}", ",\n");
+    let checksum = hex::encode(Sha256::digest(&body));
+    let text = format!("{body}  \"sha256\": \"{checksum}\"\n}}\n");
+    std::fs::write(path, text).expect("writable");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -33,7 +42,9 @@ async fn retention_applies_per_source_and_selection() {
     // Backups that record no scope are displaced only by one that has all of their tables.
     std::fs::remove_dir_all(fixture.dir.file(&format!("archive/{foreign}"))).expect("removed");
     for backup in [&complete, &partial] {
-        edit_manifest(&fixture, backup, |manifest| manifest.source.scope = None);
+        edit_manifest(&fixture, backup, |manifest| {
+            manifest["source"]["scope"] = Value::Null
+        });
     }
     assert!(fixture.prune(&last).await.is_empty());
     fixture.back_up_on(5, &fixture.source, &[]).await;
@@ -63,7 +74,7 @@ async fn restore_takes_the_latest_backup_that_has_the_requested_tables() {
     assert_equal(&fixture.source, &url("items.db")).await;
 
     edit_manifest(&fixture, &complete, |manifest| {
-        manifest.until = "2020-01-01".parse().ok()
+        manifest["until"] = "2020-01-01T00:00:00Z".into()
     });
     let stale = restore("stale.db").run().await;
     assert!(

@@ -7,7 +7,6 @@ mod damaged_archives;
 mod encryption;
 mod external_readers;
 mod incremental;
-mod manifest_fuzz;
 mod mixed_archives;
 mod restart;
 pub(crate) mod restore;

@@ -1,7 +1,6 @@
 //! Resync: a job whose position is lost rewrites only the rows that differ, while the source is being
 //! written to, and then continues CDC.
 
-use connector_base::api::change_stream_and_applier::SPOOL_ROWS;
 use serde_json::Value;
 use test_support::oracle::row_diff;
 use test_support::processes::fault_hold::FaultHold;
@@ -196,11 +195,10 @@ async fn end_spool(fixture: &CdcFixture) {
         query_strings(&fixture.source, &spooled).await.pop()
     })
     .await;
-    let reject = format!(
-        "ALTER TABLE sterna.follow ADD CHECK (lane < {} OR lane >= {}) NOT VALID",
-        SPOOL_ROWS.start, SPOOL_ROWS.end
-    );
-    fixture.target.exec(&[reject]).await;
+    // The lanes from 65536 up to the last but one hold the spool.
+    let reject =
+        "ALTER TABLE sterna.follow ADD CHECK (lane < 65536 OR lane >= 4294967295) NOT VALID";
+    fixture.target.exec(&[reject.to_owned()]).await;
 }
 
 /// The spool has the change that displaces row 2, and only the source has the one that restores it.

@@ -5,7 +5,6 @@ mod bad_input;
 mod rerun;
 mod resync;
 
-use common::base::error_code::Code;
 use test_support::processes::sterna_command::{Sterna, TestDir};
 use test_support::wait::secs;
 
@@ -32,30 +31,6 @@ async fn demo_survives_killed_processes_and_verifies() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_error_code_and_exit_status_is_explained() {
-    let dir = TestDir::new();
-    let help = Sterna::new(dir.path(), &["help", "exit-codes"]).ok().await;
-    for code in Code::ALL {
-        let explained = Sterna::new(dir.path(), &["explain", code.as_str()])
-            .ok()
-            .await;
-        assert!(explained.stdout.contains(code.title()), "{explained}");
-        let line = format!("{}  ", code.exit());
-        let listed = help
-            .stdout
-            .lines()
-            .any(|text| text.trim_start().starts_with(&line));
-        assert!(
-            listed,
-            "{code}: exit status {} is not in the table: {help}",
-            code.exit()
-        );
-    }
-    let unknown = Sterna::new(dir.path(), &["explain", "ST0000"]).run().await;
-    assert_eq!(unknown.code, 2, "{unknown}");
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn completions_manual_and_version() {
     let dir = TestDir::new();
     for shell in ["bash", "zsh", "fish"] {
@@ -79,7 +54,7 @@ async fn completions_manual_and_version() {
 #[tokio::test(flavor = "multi_thread")]
 async fn systemd_units_match_the_cli() {
     let dir = TestDir::new();
-    let units = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy");
+    let units = test_support::project_file("deploy");
     for (unit, command) in [
         ("sterna-coordinator.service", "coordinator"),
         ("sterna-worker@.service", "worker"),

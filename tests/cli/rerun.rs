@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use test_support::oracle::row_diff;
 use test_support::processes::cluster::Cluster;
 use test_support::processes::fault_hold::FaultHold;
-use test_support::processes::sterna_command::{TestDir, short_wait};
+use test_support::processes::sterna_command::{self, TestDir, short_wait};
 use test_support::test_env::{Kind, TestEnv};
 
 /// A zero date stops the job. Rerunning with `--accept` continues from the same position.
@@ -123,7 +123,7 @@ async fn job_completes_when_stderr_is_closed() {
     let (reader, unread) = std::io::pipe().expect("a pipe");
     drop(reader);
     let urls = [source, dir.file("b.db")].map(|file| format!("sqlite:{file}"));
-    let mut clone = tokio::process::Command::new(env!("CARGO_BIN_EXE_sterna"));
+    let mut clone = tokio::process::Command::new(sterna_command::binary());
     clone.args(["clone", "-vv", "--state-dir", &dir.file("state")]);
     clone.args(urls).stdout(Stdio::null()).stderr(unread);
     let ended = tokio::time::timeout(short_wait(), clone.kill_on_drop(true).status()).await;
@@ -140,7 +140,7 @@ async fn deleting_target_rows_requires_confirmation() {
     let target_sql = "CREATE TABLE t (id INTEGER PRIMARY KEY); INSERT INTO t VALUES (7), (8)";
     test_support::data::dataset::sqlite_exec(&target, target_sql).await;
     let typed = |answer: &str, more: &str| {
-        let (bin, state) = (env!("CARGO_BIN_EXE_sterna"), dir.file("state"));
+        let (bin, state) = (sterna_command::binary(), dir.file("state"));
         let command = format!(
             "{bin} clone sqlite:{source} sqlite:{target} --target-mode recreate --progress none \
              --state-dir {state} {more}"

@@ -5,14 +5,11 @@ use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt;
 use std::time::{Instant, SystemTime};
 
-use common::access::Role;
-use proto::transport::{
-    UNAUTHENTICATED_BYTES_MAX, UNAUTHENTICATED_CONNECTIONS_MAX, UNAUTHENTICATED_TIME_MAX,
-};
 use serde_json::Value;
-use test_support::processes::certificates::{TestAuthority, tomorrow};
+use test_support::processes::certificates::{Role, TestAuthority, tomorrow};
 use test_support::processes::cluster::{Cluster, http_get};
 use test_support::processes::sterna_command::{Sterna, short_wait};
+use test_support::project_file;
 use test_support::wait::{MIN_TIMEOUT, secs, until};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -21,6 +18,10 @@ use tokio::process::Command;
 const UNAUTHENTICATED: &str = "grpc-status: 16";
 const PERMISSION_DENIED: &str = "grpc-status: 7";
 const REVOCATION_DEADLINE: std::time::Duration = std::time::Duration::from_secs(10);
+/// The limits on connections that have not authenticated.
+const UNAUTHENTICATED_CONNECTIONS_MAX: usize = 128;
+const UNAUTHENTICATED_BYTES_MAX: usize = 64 << 10;
+const UNAUTHENTICATED_TIME_MAX: std::time::Duration = std::time::Duration::from_secs(5);
 
 async fn start(coordinators: usize) -> Cluster {
     let mut cluster = Cluster::unstarted_with_tls(coordinators);
@@ -115,6 +116,25 @@ async fn http_status(cluster: &Cluster, path: &str, credentials: &[String]) -> S
         .to_owned()
 }
 
+/// Returns the path of every method in the protobuf files, in a fixed order.
+fn method_paths() -> BTreeSet<String> {
+    let mut paths = BTreeSet::new();
+    for file in std::fs::read_dir(project_file("proto/sterna/v1")).expect("readable") {
+        let text = std::fs::read_to_string(file.expect("an entry").path()).expect("readable");
+        let mut service = "";
+        for line in text.lines() {
+            let mut words = line.trim_start().split([' ', '(']);
+            match (words.next(), words.next()) {
+                (Some("service"), Some(name)) => service = name,
+                (Some("rpc"), Some(name)) => paths.extend([format!("/sterna.v1.{service}/{name}")]),
+                _ => {}
+            }
+        }
+    }
+    assert!(paths.len() >= 20, "{paths:?}");
+    paths
+}
+
 /// Calls every gRPC method with an empty message.
 async fn call_all(cluster: &Cluster, credentials: &[String]) -> Vec<String> {
     let message = cluster.dir.file("empty-message");
@@ -127,7 +147,7 @@ async fn call_all(cluster: &Cluster, credentials: &[String]) -> Vec<String> {
         &format!("@{message}"),
     ];
     let url = |path| format!("https://{}{path}", cluster.coordinators[0].address);
-    let urls = Vec::from_iter(proto::METHOD_PATHS.iter().map(url));
+    let urls = Vec::from_iter(method_paths().iter().map(url));
     curl_all(cluster, &urls, credentials, &grpc).await
 }
 
@@ -195,7 +215,7 @@ async fn every_grpc_call_checks_the_role_and_every_change_is_audited() {
     let before = audit_log(&cluster).await.len();
     for (role, credentials) in &clients {
         let responses = call_all(&cluster, credentials).await;
-        for (path, response) in proto::METHOD_PATHS.iter().zip(responses) {
+        for (path, response) in method_paths().iter().zip(responses) {
             let (allowed, is_audited) = expected_access(path);
             let refusal = [UNAUTHENTICATED, PERMISSION_DENIED]
                 .into_iter()
@@ -206,7 +226,7 @@ async fn every_grpc_call_checks_the_role_and_every_change_is_audited() {
             assert_eq!(refusal, expected, "{path} with {credentials:?}: {response}");
             if let (Some(role), None, true) = (role, refusal, is_audited) {
                 let method = path.rsplit('/').next().expect("a method");
-                expected_audit.insert((role.to_string(), method.to_lowercase()));
+                expected_audit.insert((role.name().to_owned(), method.to_lowercase()));
             }
         }
     }

@@ -4,7 +4,7 @@ use serde_json::Value;
 use test_support::network::ports::free_port;
 use test_support::processes::cluster::Cluster;
 use test_support::processes::fault_hold::FaultHold;
-use test_support::processes::sterna_command::{Sterna, TestDir, short_wait};
+use test_support::processes::sterna_command::{self, Sterna, TestDir, short_wait};
 use test_support::servers::mariadb::is_root;
 use test_support::servers::postgres;
 use test_support::skip::report_skip;
@@ -133,7 +133,7 @@ async fn embedded_coordinator_rejects_other_local_users() {
         .to_owned();
     // Copy the binary to a directory where any user can execute it.
     let binary = dir.file("sterna");
-    std::fs::copy(env!("CARGO_BIN_EXE_sterna"), &binary).expect("copied");
+    std::fs::copy(sterna_command::binary(), &binary).expect("copied");
     let open = std::fs::Permissions::from_mode(0o755);
     std::fs::set_permissions(dir.path(), open).expect("ours");
     let mut other = tokio::process::Command::new(binary);

@@ -12,7 +12,7 @@ use test_support::processes::sterna_command::TestDir;
 /// Unpacks `compat/NAME.tar.gz` into a new temporary directory.
 fn unpack_fixture(name: &str) -> TestDir {
     let dir = TestDir::new();
-    let path = format!("{}/tests/compat/{name}.tar.gz", env!("CARGO_MANIFEST_DIR"));
+    let path = test_support::project_file(&format!("tests/compat/{name}.tar.gz"));
     let mut tar = std::process::Command::new("tar");
     let unpacked = tar.args(["-xzf", &path]).current_dir(dir.path()).status();
     assert!(unpacked.expect("tar runs").success());

@@ -2,7 +2,6 @@
 
 use std::path::Path;
 
-use common::base::error_code::Code;
 use test_support::network::fault_proxy::Proxy;
 use test_support::network::ports::database_port;
 use test_support::processes::sterna_command::short_wait;
@@ -56,17 +55,14 @@ async fn a_running_paused_or_failed_job_moves_but_not_to_an_unrelated_source() {
     job.apply(&url("mysql://root", &[unrelated.port]))
         .await
         .expect_ok();
-    job.until_failed(Code::SourceOther).await;
+    job.until_failed("ST2014").await;
     job.run("resume").await;
-    job.until_failed(Code::SourceOther).await;
+    job.until_failed("ST2014").await;
     job.apply(&direct).await.expect_ok();
     insert(4).await;
 
     let refused = job.apply(&direct.replace("/shop", "/mysql")).await;
-    assert!(
-        refused.stderr.contains(Code::JobExists.as_str()),
-        "{refused}"
-    );
+    assert!(refused.stderr.contains("ST1004"), "{refused}");
 }
 
 async fn until_rows(server: &PgServer, count: &str) {
@@ -95,11 +91,11 @@ async fn a_new_target_address_reaches_reverse_replication_and_must_have_the_chec
     };
     let unrelated = postgres_with_shop();
     move_target(unrelated.port).await;
-    job.until_failed(Code::TargetOther).await;
+    job.until_failed("ST3011").await;
     // Resuming accepts another server only if it has the job's records.
     source.sql("shop", "INSERT INTO item VALUES (2)");
     job.run("resume").await;
-    job.until_failed(Code::TargetRejected).await;
+    job.until_failed("ST3003").await;
     assert_eq!(unrelated.sql("shop", "SELECT count(*) FROM item"), "1");
 
     let address = Proxy::to(server.port).await;
@@ -131,10 +127,7 @@ async fn an_account_that_cannot_identify_the_server_cannot_change_its_host() {
     let job = FollowingJob::start(&url("postgres://app", &[server.port]), "").await;
     let address = Proxy::to(server.port).await;
     let refused = job.apply(&url("postgres://app", &[address.port])).await;
-    assert!(
-        refused.stderr.contains(Code::OptionFixed.as_str()),
-        "{refused}"
-    );
+    assert!(refused.stderr.contains("ST1011"), "{refused}");
     job.apply(&url("postgres://other", &[server.port]))
         .await
         .expect_ok();
@@ -189,10 +182,7 @@ async fn running_clone_again_with_another_url_continues_the_job() {
         .sterna(&["clone", "--follow", &moved, &target.url])
         .run()
         .await;
-    assert!(
-        separate.stderr.contains(Code::TargetNotEmpty.as_str()),
-        "{separate}"
-    );
+    assert!(separate.stderr.contains("ST3001"), "{separate}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -232,9 +222,9 @@ async fn a_resync_from_an_unrelated_server_needs_permission() {
     .await;
     address.switch_to(unrelated.port);
     address.disconnect_all();
-    job.until_failed(Code::SourceOther).await;
+    job.until_failed("ST2014").await;
     job.run("resync").await;
-    job.until_failed(Code::SourceOther).await;
+    job.until_failed("ST2014").await;
 
     let resync = |flags: &[&str]| job.cluster.sterna(&["resync", "-j", "shop"]).args(flags);
     let refused = resync(&["--dry-run"]).run().await;

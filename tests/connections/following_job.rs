@@ -1,6 +1,5 @@
 //! Servers with the table `shop.item`, and a job on a cluster that replicates that table.
 
-use common::base::error_code::Code;
 use serde_json::Value;
 use test_support::accounts::use_superuser;
 use test_support::processes::cluster::Cluster;
@@ -85,9 +84,9 @@ impl FollowingJob {
         status
     }
 
-    pub async fn until_failed(&self, code: Code) {
+    pub async fn until_failed(&self, code: &str) {
         let status = self.until_phase("Failed").await;
-        assert_eq!(status["failure"]["code"], code.as_str(), "{status:#}");
+        assert_eq!(status["failure"]["code"], code, "{status:#}");
     }
 
     /// Waits until the target has `count` rows. The job must not fail.

@@ -1,6 +1,5 @@
 //! URLs that list several hosts: the choice of the host, switchovers, cutovers and the policy.
 
-use common::base::error_code::Code;
 use test_support::accounts::use_superuser;
 use test_support::network::fault_proxy::Proxy;
 use test_support::network::ports::free_port;
@@ -28,7 +27,7 @@ async fn postgres_hosts_are_chosen_as_in_libpq() {
     wait_for_second_row(&mut job, &target).await;
     job.kill().await;
 
-    let unreachable = Some(Code::Unreachable);
+    let unreachable = Some("ST2001");
     for (port, kind, error) in [
         (standby.port, "standby", None),
         (standby.port, "read-only", None),
@@ -36,7 +35,7 @@ async fn postgres_hosts_are_chosen_as_in_libpq() {
         (standby.port, "primary", unreachable),
         (primary.port, "prefer-standby", None),
         (primary.port, "standby", unreachable),
-        (primary.port, "leader", Some(Code::Usage)),
+        (primary.port, "leader", Some("ST1001")),
     ] {
         let url = format!("{}?target_session_attrs={kind}", list(&[dead, port]));
         client.expect(&url, &[], error).await;
@@ -89,9 +88,7 @@ async fn each_host_has_its_own_password_and_certificate_name() {
     let dead = free_port();
     client.write(".pgpass", format!("*:{dead}:*:app:e=mc²\n"));
     let hosts = format!("localhost:{dead},localhost:{port}");
-    client
-        .expect(&verified(&hosts), &[], Some(Code::Unreachable))
-        .await;
+    client.expect(&verified(&hosts), &[], Some("ST2001")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -285,7 +282,7 @@ async fn the_policy_must_allow_every_host() {
     let status = cluster
         .wait_status("shop", "the refusal", short_wait(), has_failed)
         .await;
-    assert_eq!(status["failure"]["code"], Code::PolicyDenied.as_str());
+    assert_eq!(status["failure"]["code"], "ST8009");
     let what = status["failure"]["what"].as_str().expect("a message");
     assert_eq!(Vec::from_iter(what.lines().skip(1)), [&other]);
     cluster.authority().allow(&other);

@@ -15,13 +15,12 @@ mod test_accounts;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
-use common::base::error_code::Code;
 use test_support::processes::sterna_command::{Sterna, SternaProcess, short_wait};
 use test_support::test_env::{Database, Kind, TestEnv};
 use test_support::wait::until;
 
 const TABLE: &str = "CREATE TABLE item (id int PRIMARY KEY); INSERT INTO item VALUES (1)";
-const TLS_FAILED: Option<Code> = Some(Code::TlsFailed);
+const TLS_FAILED: Option<&str> = Some("ST2018");
 
 /// A directory with the files of `certificates.sh`, which is also the home and working directory of each command.
 struct Client(TestEnv);
@@ -56,7 +55,7 @@ impl Client {
     }
 
     /// Asserts that `sterna plan` succeeds, or fails with `error`.
-    async fn expect(&self, url: &str, variables: &[(&str, &str)], error: Option<Code>) {
+    async fn expect(&self, url: &str, variables: &[(&str, &str)], error: Option<&str>) {
         let command = self.sterna(&["plan", url, "sqlite:planned.db"]);
         let result = variables
             .iter()
@@ -65,7 +64,7 @@ impl Client {
             .await;
         let is_expected = match error {
             None => result.code == 0,
-            Some(code) => result.code != 0 && result.stderr.contains(code.as_str()),
+            Some(code) => result.code != 0 && result.stderr.contains(code),
         };
         assert!(
             is_expected,

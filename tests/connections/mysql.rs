@@ -1,7 +1,5 @@
 //! Connections to MySQL and MariaDB.
 
-use common::base::error_code::Code;
-use common::engine::driver_url_conversion;
 use test_support::processes::sterna_command::short_wait;
 use test_support::servers::mariadb::MariadbServer;
 use test_support::test_env::{Kind, TestEnv, mysql_exec};
@@ -31,7 +29,7 @@ async fn option_files_turn_on_tls_and_verification() {
         ("ssl\nssl-ca=ca.crt", None),
         ("ssl\nssl-ca=other.crt", TLS_FAILED),
         ("ssl-ca=ca.crt\nloose_ssl_mode=VERIFY_IDENTITY", TLS_FAILED),
-        ("ssl-crl=revoked.crl", Some(Code::Usage)),
+        ("ssl-crl=revoked.crl", Some("ST1001")),
     ] {
         println!("options: {options:?}");
         client.write(
@@ -116,11 +114,7 @@ async fn sha256_password_works_only_over_tls() {
         .expect(&format!("{url}?ssl-mode=DISABLED"), &[], TLS_FAILED)
         .await;
     client
-        .expect(
-            &url.replace("secret", "wrong"),
-            &[],
-            Some(Code::AccessDenied),
-        )
+        .expect(&url.replace("secret", "wrong"), &[], Some("ST2002"))
         .await;
     let (mut job, target) = client.follow(&url).await;
     source.exec(&["INSERT INTO item VALUES (2)"]).await;
@@ -209,27 +203,5 @@ async fn a_server_without_tls_is_rejected_only_if_tls_is_required() {
             server.port
         );
         client.expect(&url, &[], error).await;
-    }
-}
-
-#[test]
-fn tls_options_of_other_drivers_keep_their_strength() {
-    for (scheme, options, mode) in [
-        ("jdbc:mariadb", "useSsl=true", "VERIFY_IDENTITY"),
-        (
-            "jdbc:mariadb",
-            "useSsl&trustServerCertificate=true",
-            "REQUIRED",
-        ),
-        ("jdbc:mariadb", "sslMode=verify-ca&useSsl=true", "VERIFY_CA"),
-        (
-            "jdbc:mysql",
-            "sslMode=verify-full&useSSL=true",
-            "VERIFY_IDENTITY",
-        ),
-        ("mysql", "ssl=true", "REQUIRED"),
-    ] {
-        let url = driver_url_conversion::normalize_url(&format!("{scheme}://u@h/d?{options}"));
-        assert!(url.ends_with(&format!("/d?ssl-mode={mode}")), "{url}");
     }
 }

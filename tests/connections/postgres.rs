@@ -2,7 +2,6 @@
 
 use std::process::Command;
 
-use common::base::error_code::Code;
 use test_support::processes::sterna_command::short_wait;
 use test_support::servers::postgres::PgServer;
 use test_support::wait::until;
@@ -142,11 +141,11 @@ async fn authentication_is_never_weaker_than_requested() {
         .expect(
             &format!("{url}?sslmode=require"),
             &variables[..1],
-            Some(Code::AccessDenied),
+            Some("ST2002"),
         )
         .await;
     client
-        .expect(&url, &[("PGSSLCRL", "revoked.crl")], Some(Code::Usage))
+        .expect(&url, &[("PGSSLCRL", "revoked.crl")], Some("ST1001"))
         .await;
 }
 

@@ -28,7 +28,7 @@ struct Application {
 impl Application {
     fn command(&self, words: [&str; 2]) -> Command {
         let mut command = Command::new(&self.python);
-        command.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/apps/django"));
+        command.current_dir(test_support::project_file("tests/apps/django"));
         command
             .args(["-B", "-m", "tenants", &self.port])
             .args(words);

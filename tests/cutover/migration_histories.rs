@@ -78,10 +78,7 @@ impl Application {
         static PYTHON: std::sync::OnceLock<Option<std::path::PathBuf>> = std::sync::OnceLock::new();
         let python = PYTHON.get_or_init(|| python_with("wagtail", &PACKAGES));
         let mut process = Command::new(python.as_ref()?)
-            .arg(concat!(
-                env!("CARGO_MANIFEST_DIR"),
-                "/tests/apps/django/histories.py"
-            ))
+            .arg(test_support::project_file("tests/apps/django/histories.py"))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .kill_on_drop(true)

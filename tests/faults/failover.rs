@@ -10,7 +10,6 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use common::base::limits::Limits;
 use mysql_async::prelude::Queryable;
 use serde_json::Value;
 use test_support::data::dataset;
@@ -19,6 +18,7 @@ use test_support::servers::mariadb;
 use test_support::skip::report_skip;
 use test_support::wait::{secs, until};
 
+const DEFAULT_LEASE: Duration = Duration::from_secs(5);
 /// Limits that are looser than the goals (2 s for a leader, the lease plus 1 s for a worker),
 /// because the machine may be three times slower and busy with other tests.
 const LEADER_FAILOVER_MAX: Duration = Duration::from_secs(12);
@@ -183,8 +183,7 @@ async fn partitions_of_a_killed_worker_are_reassigned() {
     }
     print_summary("worker killed, last of its partitions begun", took.clone());
     let worst = took.into_iter().max().expect("at least one measurement");
-    let lease = Duration::from_millis(Limits::default().lease_ms);
-    assert!(worst < lease + WORKER_GRACE, "{worst:?}");
+    assert!(worst < DEFAULT_LEASE + WORKER_GRACE, "{worst:?}");
 }
 
 /// Returns the time from `killed` until every partition that w2 held has started under a higher

@@ -1,6 +1,5 @@
 //! Job files and options that describe groups, and resuming a group with the same command.
 
-use common::base::error_code::Code;
 use test_support::processes::sterna_command::{Sterna, TestDir, short_wait};
 use test_support::test_env::Kind;
 
@@ -88,11 +87,7 @@ async fn resumed_group_adds_databases_and_loses_no_member() {
     source.create("app_a", &TABLE).await;
     let omitting = ["clone", "--exclude-database", "app_b", "-o", "json"];
     let refused = with_job_file(&dir, &job, &omitting).run().await;
-    assert_eq!(
-        refused.json()["error"]["code"],
-        Code::OptionFixed.as_str(),
-        "{refused}"
-    );
+    assert_eq!(refused.json()["error"]["code"], "ST1011", "{refused}");
 
     let group = RunningGroup::start(dir, &job).await;
     let status = group.run(&["status", "-o", "json"]).await.json();

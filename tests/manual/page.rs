@@ -1,7 +1,5 @@
 //! Extracts code blocks and commands from a Markdown page.
 
-use std::path::Path;
-
 /// A page of the manual, in which addresses and paths can be replaced by the test's.
 pub struct ManualPage {
     path: &'static str,
@@ -11,7 +9,7 @@ pub struct ManualPage {
 impl ManualPage {
     /// Reads the page at `path`, relative to the repository root.
     pub fn read(path: &'static str) -> ManualPage {
-        let file = Path::new(env!("CARGO_MANIFEST_DIR")).join(path);
+        let file = test_support::project_file(path);
         let text = std::fs::read_to_string(file).expect(path);
         ManualPage { path, text }
     }

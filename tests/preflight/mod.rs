@@ -1,7 +1,6 @@
 //! Checks and planning that run before a job changes the target.
 
 mod check_remedies;
-mod hidden_objects;
 mod overwrite_protection;
 mod plan;
 mod same_database;

@@ -325,21 +325,3 @@ fn assert_no_silent_loss(finished: &CommandOutput, columns: &[Value]) {
         }
     }
 }
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_loss_is_explained_and_an_unknown_one_is_named() {
-    let dir = TestDir::new();
-    for loss in common::plan::data_loss::Loss::ALL {
-        let explained = Sterna::new(dir.path(), &["explain", loss.code()])
-            .ok()
-            .await;
-        assert!(explained.stdout.contains(loss.title()), "{explained}");
-    }
-    let list = Sterna::new(dir.path(), &["explain"]).ok().await;
-    assert!(list.stdout.contains("nul-in-text"), "{list}");
-    let unknown = Sterna::new(dir.path(), &["explain", "zero-dat"])
-        .run()
-        .await;
-    assert_eq!(unknown.code, 2, "{unknown}");
-    assert!(unknown.stderr.contains("zero-date"), "{unknown}");
-}

@@ -4,7 +4,7 @@
 mod cdc_apply;
 mod connections;
 mod key_splitting;
-mod many_tables;
+mod large_catalogs;
 mod page_ranges;
 mod phases;
 mod small_tables;

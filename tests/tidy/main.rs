@@ -11,8 +11,7 @@ mod prose;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use common::base::error_code::Code;
-use common::base::fault_injection::Fault;
+use test_support::fault_points::Fault;
 
 /// Maximum length of a file, excluding the unit tests at its end.
 const FILE_LINES_MAX: usize = 800;
@@ -130,7 +129,7 @@ const LAYER_RULES: &[LayerRule] = &[
         within: &["tests/"],
         except: &[
             "tests/support/src/wait.rs",
-            "tests/support/src/fake_coordinator.rs",
+            "tests/fake_coordinator/",
             "tests/support/src/network/fault_proxy.rs",
             "tests/tidy/main.rs",
         ],
@@ -245,6 +244,16 @@ fn layers_use_no_forbidden_identifiers() {
     assert_no_findings(&found);
 }
 
+/// The crates that the end-to-end tests and their harness must not depend on.
+const PRODUCT_CRATES: &[&str] = &[
+    "common",
+    "control",
+    "proto",
+    "coordinator",
+    "worker",
+    "connector-base",
+];
+
 #[test]
 fn manifests_have_no_forbidden_dependencies() {
     let forbidden = [
@@ -265,6 +274,8 @@ fn manifests_have_no_forbidden_dependencies() {
             "coordinator",
             &["worker", "sqlx", "mysql_async", "url", "secrecy"],
         ),
+        ("tests", PRODUCT_CRATES),
+        ("tests/support", PRODUCT_CRATES),
         (
             "worker",
             &["coordinator", "control", "openraft", "redb", "axum"],
@@ -303,8 +314,8 @@ fn all_fault_points_error_codes_and_metrics_are_used() {
             ));
         }
     }
-    for code in Code::ALL {
-        let name = format!("Code::{code:?}");
+    for [variant, code, _] in declared_error_codes() {
+        let name = format!("Code::{variant}");
         if !uses(&name, "common/src/base/error_code.rs") {
             found.push(format!("error {name} ({code}) is never raised"));
         }
@@ -317,6 +328,18 @@ fn all_fault_points_error_codes_and_metrics_are_used() {
         }
     }
     assert_no_findings(&found);
+}
+
+/// Returns the variant, code and title of every error code.
+fn declared_error_codes() -> Vec<[String; 3]> {
+    let text = read(&root().join("common/src/base/error_code.rs"));
+    let codes = Vec::from_iter(text.match_indices(" = \"ST").map(|(at, _)| {
+        let variant = text[..at].rsplit(' ').next();
+        let mut literals = text[at..].split('"').skip(1).step_by(2);
+        [variant, literals.next(), literals.next()].map(|part| part.expect("a code").to_owned())
+    }));
+    assert!(codes.len() > 30, "the error codes were not found");
+    codes
 }
 
 /// Returns the variants of each `Metric` enum, keyed by file path.
@@ -361,9 +384,9 @@ fn tests_listed_as_exhaustive_exist() {
 #[test]
 fn every_error_code_has_a_manual_page() {
     let mut found = Vec::new();
-    for code in Code::ALL {
+    for [_, code, title] in declared_error_codes() {
         let page = root().join(format!("docs/errors/{code}.md"));
-        if !read(&page).contains(code.title()) {
+        if !read(&page).contains(&title) {
             found.push(format!("docs/errors/{code}.md is missing or outdated"));
         }
     }
@@ -503,7 +526,7 @@ fn assert_no_findings(found: &[String]) {
 }
 
 fn root() -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR"))
+    PathBuf::from(test_support::project_file(""))
 }
 
 fn read(path: &Path) -> String {

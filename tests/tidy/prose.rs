@@ -38,7 +38,7 @@ const LEGACY_TEXT: [&str; 3] = [
 fn text_uses_standard_terms() {
     let mut found = Vec::new();
     for (path, text) in text_files() {
-        if path == file!() || LEGACY_TEXT.iter().any(|old| path.starts_with(old)) {
+        if path == "tests/tidy/prose.rs" || LEGACY_TEXT.iter().any(|old| path.starts_with(old)) {
             continue;
         }
         let text = text.to_ascii_lowercase();

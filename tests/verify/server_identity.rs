@@ -1,7 +1,5 @@
 //! A job stays on one server: it survives a restart, and notices a failover and the partitions lost in it.
 
-use common::schema::server_identity::ServerInstance;
-use connector_base::{InstancePin, Role};
 use test_support::processes::fault_hold::FaultHold;
 use test_support::processes::sterna_command::{Sterna, SternaProcess, TestDir, short_wait};
 use test_support::servers::mariadb;
@@ -29,34 +27,6 @@ async fn start_held(job: Sterna, holds: &[&FaultHold]) -> SternaProcess {
         .spawn();
     job.wait_output("fault point stalls", short_wait()).await;
     job
-}
-
-#[test]
-fn start_time_distinguishes_a_restart_from_a_replica() {
-    let instance = |system: &str, started_at_ms: u64, seen_at_ms| ServerInstance {
-        persistent_id: system.to_owned(),
-        runtime_id: started_at_ms.to_string(),
-        started_at_ms,
-        seen_at_ms,
-    };
-    let pin = InstancePin::new(Role::Source, Some(instance("a", 10, 20)));
-    for (what, found, accepted) in [
-        ("a replica that was running", instance("a", 15, 30), false),
-        ("an unrelated server", instance("b", 25, 30), false),
-        ("a restart", instance("a", 25, 30), true),
-        (
-            "a late answer from before the restart",
-            instance("a", 10, 22),
-            true,
-        ),
-        (
-            "the first server, still running",
-            instance("a", 10, 40),
-            false,
-        ),
-    ] {
-        assert_eq!(pin.confirm("db", found).is_ok(), accepted, "{what}");
-    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

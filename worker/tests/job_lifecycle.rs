@@ -12,10 +12,10 @@ use common::protocol::messages::{Directive, JobContext, WorkOrder, WorkUnitOutco
 use common::protocol::task::{TaskKind, TaskResult, WriteDetectionResult};
 use common::row::digest::Digest;
 use common::spec::job::{Endpoint, JobSpec};
+use fake_coordinator::{FakeCoordinator, FakeRole, until};
 use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection};
 use sqlx::{Connection, Row};
 use tempfile::TempDir;
-use test_support::fake_coordinator::{FakeCoordinator, FakeRole, until};
 use worker::{WorkerConfig, WorkerHandle, start};
 
 const ROWS: u64 = 4_000;

@@ -438,4 +438,26 @@ mod tests {
             assert_eq!(normalize_url(text), text);
         }
     }
+
+    #[test]
+    fn tls_options_of_other_drivers_keep_their_strength() {
+        for (scheme, options, mode) in [
+            ("jdbc:mariadb", "useSsl=true", "VERIFY_IDENTITY"),
+            (
+                "jdbc:mariadb",
+                "useSsl&trustServerCertificate=true",
+                "REQUIRED",
+            ),
+            ("jdbc:mariadb", "sslMode=verify-ca&useSsl=true", "VERIFY_CA"),
+            (
+                "jdbc:mysql",
+                "sslMode=verify-full&useSSL=true",
+                "VERIFY_IDENTITY",
+            ),
+            ("mysql", "ssl=true", "REQUIRED"),
+        ] {
+            let url = normalize_url(&format!("{scheme}://u@h/d?{options}"));
+            assert!(url.ends_with(&format!("/d?ssl-mode={mode}")), "{url}");
+        }
+    }
 }

@@ -1,5 +1,5 @@
 //! The limits of the SQL translator, and the rules that need no server.
-//! `tests/schema/sql_translation/` compares results on real servers.
+//! `worker/tests/connectors/sql_translation.rs` compares results on real servers.
 
 use common::engine::type_name_parser::parse_canonical_type;
 use common::schema::Engine::{Mysql, Postgres, Sqlite};

@@ -3,6 +3,7 @@
 
 mod cluster_throttling;
 mod concurrent_jobs;
+mod many_tables;
 mod phase_overlap;
 mod properties;
 #[allow(dead_code)]

@@ -9,7 +9,6 @@ use test_support::processes::sterna_command::Sterna;
 use test_support::skip::report_skip;
 use test_support::test_env::{Kind, TestEnv};
 
-const DRIVER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/apps/live/migrate.py");
 const DEADLINE: Duration = Duration::from_secs(2000);
 
 async fn migrate(application: &str, from: Kind) {
@@ -24,8 +23,9 @@ async fn migrate(application: &str, from: Kind) {
     for schema in ["translated", "own"] {
         let source = lab.database(from, application).await;
         let target = lab.database(Kind::Postgres, application).await;
+        let driver = test_support::project_file("tests/apps/live/migrate.py");
         let script = format!(
-            "exec python3 -B '{DRIVER}' {application} {schema} '{}' '{}' \
+            "exec python3 -B '{driver}' {application} {schema} '{}' '{}' \
              --port {} --installed '{installed}' --directory '{}'",
             source.url,
             target.url,

@@ -3,8 +3,6 @@
 use std::process::Command;
 use std::time::Duration;
 
-use common::archive::ArchiveTimestamp;
-use common::base::id::Millis;
 use serde_json::Value;
 use test_support::oracle::row_diff::assert_same;
 use test_support::processes::sterna_command::{CommandOutput, Sterna, short_wait};
@@ -68,7 +66,8 @@ impl ChainFixture {
         };
         let moment = now() / 1_000 * 1_000 + 999;
         pause(Duration::from_millis((moment + 20).saturating_sub(now()))).await;
-        ArchiveTimestamp(Millis(moment)).to_string()
+        humantime::format_rfc3339_millis(std::time::UNIX_EPOCH + Duration::from_millis(moment))
+            .to_string()
     }
 
     /// Adds an incremental backup, restores the chain, and frees the slots on the shared server.

@@ -3,8 +3,6 @@
 use std::process::Command;
 use std::time::SystemTime;
 
-use common::archive::ArchiveTimestamp;
-use common::base::id::Millis;
 use serde_json::json;
 use test_support::oracle::{row_diff, schema_dumps};
 use test_support::processes::sterna_command::Sterna;
@@ -81,9 +79,7 @@ async fn chain_restores_to_a_point_in_time() {
         format!("CREATE DATABASE {} TEMPLATE {}", then.name, source.name),
     ];
     target.exec(&copy).await;
-    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
-    let now = now.expect("the clock is past the Unix epoch").as_millis();
-    let time = ArchiveTimestamp(Millis(now as u64)).to_string();
+    let time = humantime::format_rfc3339_millis(SystemTime::now()).to_string();
     source.exec(AFTER_RESTORE_POINT).await;
     back_up(&lab, &source, &archive, &["--since", "latest"]).await;
     let early = restore(&lab, &archive, &target, "2020-01-01").run().await;

@@ -1,34 +1,9 @@
-//! Special characters in table names are not interpreted by the terminal, in patterns or in
-//! suggested shell commands.
+//! Special characters in table names are not interpreted by the terminal.
 
-use std::process::Command;
-
-use common::base::glob_pattern::Pattern;
-use common::base::shell_quoting::is_terminal_control;
-use common::spec::job::{Endpoint, JobSpec};
-use fastrand::Rng;
 use test_support::data::dataset::sqlite_exec;
 use test_support::processes::sterna_command::{Sterna, TestDir};
 
-use super::fuzz::awkward_name;
 use crate::cutover::fixture::CutoverFixture;
-
-#[test]
-fn a_suggested_command_selects_its_table_when_pasted_into_a_shell() {
-    let spec = JobSpec::new("j", Endpoint::new("sqlite:a"), Endpoint::new("sqlite:b"));
-    for seed in 0..100 {
-        let name = awkward_name(&mut Rng::with_seed(seed)).replace(',', "_");
-        let command = spec.reload_command(&name);
-        assert!(!command.contains(is_terminal_control), "{command:?}");
-        let script = format!("sterna() {{ printf %s \"$5\"; }}; {command}");
-        let output = Command::new("bash")
-            .args(["-c", &script])
-            .output()
-            .expect("bash runs");
-        let argument = String::from_utf8(output.stdout).expect("UTF-8");
-        assert!(Pattern::stored(&argument).is_match(&name), "{command}");
-    }
-}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn awkward_names_are_printed_safely_and_survive_a_cutover() {

@@ -33,10 +33,7 @@ async fn torture(version: &str) -> Option<()> {
         server.database("torture").await,
         lab.database(Kind::Mysql9, "upgraded").await,
     );
-    let script = concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/tests/torture/mysql_torture.sql"
-    );
+    let script = test_support::project_file("tests/torture/mysql_torture.sql");
     // With --force, each version skips the statements that it does not know.
     Command::new("mariadb")
         .args([

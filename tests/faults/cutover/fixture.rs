@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use common::base::fault_injection::Fault;
 use serde_json::Value;
+use test_support::fault_points::Fault;
 use test_support::processes::admin_client::AdminQuery;
 use test_support::processes::cluster::Cluster;
 use test_support::processes::sterna_command::{SternaProcess, TestDir};

@@ -12,7 +12,7 @@ pub(crate) mod fixture;
 
 use std::time::Instant;
 
-use common::base::fault_injection::Fault;
+use test_support::fault_points::Fault;
 use test_support::skip::report_skip;
 
 use self::application::WriteMode;

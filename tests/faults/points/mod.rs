@@ -13,7 +13,7 @@ mod scenarios;
 use std::fmt;
 use std::io::Write;
 
-use common::base::fault_injection::Fault;
+use test_support::fault_points::Fault;
 
 use super::fixture::Engine;
 use super::fixture::phase::Phase;

@@ -18,7 +18,6 @@ use tokio::process::{Child, Command};
 
 use super::{LIVE, apply, job_file, sqlite_job_file, wait_in_sync, wait_stalled};
 
-const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 /// Metrics that need TLS or a cutover. Other tests check that they are exported.
 const NOT_IN_SCENARIO: [&str; 3] = [
     "sterna_reverse_replication_stopped",
@@ -28,7 +27,7 @@ const NOT_IN_SCENARIO: [&str; 3] = [
 const ODD_TABLE: &str = "a\"b\\c\nd";
 
 fn read_file(path: &str) -> String {
-    std::fs::read_to_string(format!("{ROOT}/{path}")).expect("readable")
+    std::fs::read_to_string(test_support::project_file(path)).expect("readable")
 }
 
 fn read_yaml(path: &str) -> Value {
@@ -58,7 +57,7 @@ impl Prometheus {
         let (dir, address) = (TestDir::new(), format!("127.0.0.1:{}", free_port()));
         let config = json!({
             "global": {"scrape_interval": "1s", "evaluation_interval": "1s"},
-            "rule_files": [format!("{ROOT}/deploy/prometheus/rules.yml")],
+            "rule_files": [test_support::project_file("deploy/prometheus/rules.yml")],
             "scrape_configs": [{"job_name": "databases", "static_configs": [{"targets": targets}]}],
         });
         std::fs::write(dir.file("config.yml"), config.to_string()).expect("writable");
@@ -134,7 +133,7 @@ fn every_rule_has_a_test_that_fires_it() {
     promtool.args([
         "test",
         "rules",
-        &format!("{ROOT}/deploy/prometheus/rules_test.yml"),
+        &test_support::project_file("deploy/prometheus/rules_test.yml"),
     ]);
     let output = promtool.output().expect("promtool runs");
     assert!(output.status.success(), "{output:?}");

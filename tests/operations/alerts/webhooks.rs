@@ -5,10 +5,9 @@ use std::sync::{Arc, Mutex};
 use axum::Router;
 use axum::extract::State;
 use axum::http::{StatusCode, Uri, header};
-use common::spec::job::JobSpec;
-use proto::v1;
 use serde_json::Value;
 use test_support::data::dataset;
+use test_support::processes::admin_client::AdminQuery;
 use test_support::processes::cluster::Cluster;
 use test_support::processes::sterna_command::{Sterna, TestDir, short_wait};
 use test_support::servers::mariadb::MariadbServer;
@@ -88,17 +87,6 @@ impl Drop for Receiver {
     }
 }
 
-/// Returns the response of `GetSpec`, which the role `read` may call.
-async fn fetch_spec(address: &str, job: &str) -> JobSpec {
-    let client = v1::admin_client::AdminClient::connect(format!("http://{address}")).await;
-    let job = job.to_owned();
-    let reply = client
-        .expect("connects")
-        .get_spec(v1::GetJobRequest { job })
-        .await;
-    serde_json::from_slice(&reply.expect("a reply").into_inner().json).expect("a job")
-}
-
 /// Only the job files and the Raft log may contain the token.
 fn assert_token_is_hidden(cluster: &Cluster) {
     for (path, content) in cluster.all_written_files() {
@@ -128,8 +116,11 @@ async fn each_condition_is_sent_once_across_a_leader_change() {
     cluster.sterna(&set).ok().await;
     let again = cluster.sterna(&["apply", "-f", &file]).ok().await;
     assert!(again.stdout.contains("unchanged"), "{again}");
-    let spec = fetch_spec(&cluster.coordinators[0].address, "shop").await;
-    assert!(!spec.notify.expect("set").url.expose().contains(TOKEN));
+    let spec = cluster
+        .query(AdminQuery::Spec("shop"))
+        .await
+        .expect("a reply");
+    assert!(!spec["notify"]["url"].as_str().expect("set").contains(TOKEN));
 
     cluster.kill_leader().await;
     wait_stalled(&cluster, "shop", "no worker").await;

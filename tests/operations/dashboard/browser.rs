@@ -14,13 +14,13 @@ use tokio::process::Command;
 
 use super::{MARKUP_NAME, create_token};
 
-const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 const OPTIONS: &str = "[follow]\nmode = 'live'\n[cutover]\nmax_write_stop = '200s'\n\
     [throttle]\nmax_rate = { rows = '200/s' }\n";
 
 /// Returns the paths of Chromium and of the npm packages.
 async fn find_tools() -> Option<(String, String)> {
-    let script = format!("command -v chromium && '{ROOT}/scripts/node-tools'");
+    let tools = test_support::project_file("scripts/node-tools");
+    let script = format!("command -v chromium && '{tools}'");
     let output = Command::new("sh")
         .args(["-c", &script])
         .output()
@@ -79,7 +79,9 @@ async fn a_migration_is_watched_and_cut_over_in_a_browser() {
         "markupName": MARKUP_NAME,
     });
     let mut node = Command::new("node");
-    node.arg(format!("{ROOT}/tests/operations/dashboard/browser.cjs"));
+    node.arg(test_support::project_file(
+        "tests/operations/dashboard/browser.cjs",
+    ));
     node.arg(settings.to_string())
         .env("NODE_PATH", modules)
         .kill_on_drop(true);

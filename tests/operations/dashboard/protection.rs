@@ -2,22 +2,27 @@
 
 use std::os::unix::fs::PermissionsExt;
 
-use common::access::Role;
-use common::access::permissions::PERMISSIONS;
 use serde_json::json;
+use test_support::processes::certificates::Role;
 use test_support::processes::cluster::Cluster;
 use test_support::processes::sterna_command::short_wait;
+use test_support::project_file;
 use test_support::test_env::{Kind, TestEnv};
 
 use super::{Http, create_token};
 
 /// Returns every path of the API with the role that it requires.
 fn api_paths() -> Vec<(String, Role)> {
-    let routes = PERMISSIONS
-        .iter()
-        .filter(|(route, _)| route.starts_with("/api/"));
-    let paths = routes.map(|(route, role)| (route.replace(['{', '}'], ""), role.expect("a role")));
-    let paths = Vec::from_iter(paths);
+    let table = project_file("common/src/access/permissions.rs");
+    let table = std::fs::read_to_string(table).expect("readable");
+    let paths = Vec::from_iter(table.lines().filter_map(|line| {
+        let (route, role) = line.trim().strip_prefix("(\"/api/")?.split_once('"')?;
+        let mut roles = Role::USERS.into_iter();
+        let role = roles
+            .find(|name| role.contains(&format!("Role::{name:?}")))
+            .expect("a role");
+        Some((format!("/api/{}", route.replace(['{', '}'], "")), role))
+    }));
     assert!(paths.len() >= 10);
     paths
 }

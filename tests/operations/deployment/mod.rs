@@ -7,11 +7,7 @@ mod packages;
 mod running_pods;
 
 use test_support::processes::sterna_command::{Sterna, TestDir};
-
-/// Returns the absolute path of a file in the repository.
-fn project_file(path: &str) -> String {
-    format!("{}/{path}", env!("CARGO_MANIFEST_DIR"))
-}
+use test_support::project_file;
 
 /// Builds a command for a program other than `sterna`.
 fn program(dir: &TestDir, name: &str, args: &[&str]) -> Sterna {

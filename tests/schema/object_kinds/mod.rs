@@ -134,9 +134,10 @@ fn assert_catalogs_covered(
 
 #[test]
 fn objects_reference_page_is_up_to_date() {
-    const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/objects.md");
+    const PAGE: &str = "docs/reference/objects.md";
     const BEGIN: &str = "<!-- written by tests/schema/object_kinds/mod.rs -->\n";
-    let page = std::fs::read_to_string(PAGE).expect("the page should exist");
+    let page =
+        std::fs::read_to_string(test_support::project_file(PAGE)).expect("the page should exist");
     let (before, _) = page
         .split_once(BEGIN)
         .expect("the page should contain the marker for generated tables");
@@ -161,7 +162,7 @@ fn objects_reference_page_is_up_to_date() {
         }
     }
     if std::env::var_os("UPDATE").is_some() {
-        return std::fs::write(PAGE, expected).expect("written");
+        return std::fs::write(test_support::project_file(PAGE), expected).expect("written");
     }
     assert_eq!(page, expected, "run this test with UPDATE=1");
 }

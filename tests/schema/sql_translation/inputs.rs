@@ -12,10 +12,7 @@ pub fn lines_for(source: Kind, file: &str) -> Vec<String> {
         Kind::Mariadb | Kind::Mysql9 => 'm',
         Kind::Sqlite => 's',
     };
-    let path = format!(
-        "{}/tests/schema/sql_translation/{file}",
-        env!("CARGO_MANIFEST_DIR")
-    );
+    let path = test_support::project_file(&format!("tests/schema/sql_translation/{file}"));
     let text = std::fs::read_to_string(path).expect("the file exists");
     let lines = text.lines().filter_map(|line| line.split_once(' '));
     lines

@@ -1,7 +1,6 @@
 //! The SQL translator on real servers.
 
 mod computed_values;
-mod differential;
 mod inputs;
 mod session;
 mod table_expressions;

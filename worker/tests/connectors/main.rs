@@ -6,5 +6,6 @@ mod alter_tables;
 mod conformance;
 mod mysql;
 mod postgres;
+mod sql_translation;
 mod sqlite;
 mod support;

@@ -241,7 +241,7 @@ pub async fn open_sqlite(path: &str) -> sqlx::SqliteConnection {
 
 /// Encodes bytes as upper-case hex, like the servers' `HEX()`.
 pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02X}")).collect()
+    hex::encode_upper(bytes)
 }
 
 /// Asserts that two MariaDB tables have the same rows without transferring them. Compares the row

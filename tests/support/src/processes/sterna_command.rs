@@ -354,7 +354,7 @@ pub fn short_wait() -> Duration {
 
 /// Returns the path of the program under test: `STERNA_TEST_BINARY`, or the binary that Cargo built
 /// with the tests.
-fn binary() -> String {
+pub fn binary() -> String {
     std::env::var("STERNA_TEST_BINARY").unwrap_or_else(|_| {
         // Cargo puts test executables in `deps`, next to the binaries of the same profile.
         let test = std::env::current_exe().expect("path of the test executable");

@@ -86,9 +86,7 @@ impl PgBouncer {
 
 /// Returns the path of a hook script in `deploy/switch`.
 pub fn hook_script(name: &str) -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR"))
-        .join("../../deploy/switch")
-        .join(name)
+    PathBuf::from(crate::project_file("deploy/switch")).join(name)
 }
 
 impl Drop for PgBouncer {

@@ -8,9 +8,9 @@ use common::protocol::lease::{Epoch, Lease, WorkUnit};
 use common::protocol::messages::{Directive, WorkOrder, WorkUnitOutcome};
 use common::protocol::task::{TaskKind, TaskResult};
 use connector_base::shared::commit_and_stop_signals::{UnitStopReason, wait_for_stop};
+use fake_coordinator::{FakeCoordinator, FakeRole, until};
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use test_support::fake_coordinator::{FakeCoordinator, FakeRole, until};
 
 use crate::runtime::work_unit_context::{UnitExit, UnitInput};
 use crate::{WorkerConfig, WorkerHandle, start_with};

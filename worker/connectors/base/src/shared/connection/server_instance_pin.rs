@@ -150,3 +150,36 @@ pub fn text_column(row: &[Option<String>], column: usize) -> String {
 pub fn number_column(row: &[Option<String>], column: usize) -> u64 {
     text_column(row, column).parse().unwrap_or(0)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn start_time_distinguishes_a_restart_from_a_replica() {
+        let instance = |system: &str, started_at_ms: u64, seen_at_ms| ServerInstance {
+            persistent_id: system.to_owned(),
+            runtime_id: started_at_ms.to_string(),
+            started_at_ms,
+            seen_at_ms,
+        };
+        let pin = InstancePin::new(Role::Source, Some(instance("a", 10, 20)));
+        for (what, found, accepted) in [
+            ("a replica that was running", instance("a", 15, 30), false),
+            ("an unrelated server", instance("b", 25, 30), false),
+            ("a restart", instance("a", 25, 30), true),
+            (
+                "a late answer from before the restart",
+                instance("a", 10, 22),
+                true,
+            ),
+            (
+                "the first server, still running",
+                instance("a", 10, 40),
+                false,
+            ),
+        ] {
+            assert_eq!(pin.confirm("db", found).is_ok(), accepted, "{what}");
+        }
+    }
+}

@@ -3,9 +3,7 @@
 use common::schema::TableSchema;
 use common::transform::expression::{Expression, check_bounds};
 use serde_json::json;
-
-use super::chained_replace;
-use super::fuzz::{awkward_name, for_each_seed, mutate, pick};
+use test_support::data::fuzz::{awkward_name, chained_replace, for_each_seed, mutate, pick};
 
 /// Expressions that are true for all strings `a` and `b`.
 const IDENTITIES: [&str; 8] = [

@@ -1,9 +1,12 @@
 //! Properties of glob patterns.
 
-use common::base::glob_pattern::{Pattern, escape};
+use std::process::Command;
 
-use super::fuzz::{awkward_name, for_each_seed, mutate, pick};
-use super::nested_braces;
+use common::base::glob_pattern::{Pattern, escape};
+use common::base::shell_quoting::is_terminal_control;
+use common::spec::job::{Endpoint, JobSpec};
+use fastrand::Rng;
+use test_support::data::fuzz::{awkward_name, for_each_seed, mutate, nested_braces, pick};
 
 #[test]
 fn an_escaped_name_matches_only_itself() {
@@ -53,4 +56,21 @@ fn mutated_patterns_compile_or_are_refused() {
             Err(error) => assert!(error.to_string().len() < 1_000),
         }
     });
+}
+
+#[test]
+fn a_suggested_command_selects_its_table_when_pasted_into_a_shell() {
+    let spec = JobSpec::new("j", Endpoint::new("sqlite:a"), Endpoint::new("sqlite:b"));
+    for seed in 0..100 {
+        let name = awkward_name(&mut Rng::with_seed(seed)).replace(',', "_");
+        let command = spec.reload_command(&name);
+        assert!(!command.contains(is_terminal_control), "{command:?}");
+        let script = format!("sterna() {{ printf %s \"$5\"; }}; {command}");
+        let output = Command::new("bash")
+            .args(["-c", &script])
+            .output()
+            .expect("bash runs");
+        let argument = String::from_utf8(output.stdout).expect("UTF-8");
+        assert!(Pattern::stored(&argument).is_match(&name), "{command}");
+    }
 }

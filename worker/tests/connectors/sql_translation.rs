@@ -1,6 +1,11 @@
 //! Runs queries on the source and their translations on the target, over data on which the engines
 //! disagree. A translation without a caveat must return the same rows.
 
+#[path = "../../../tests/schema/sql_translation/inputs.rs"]
+mod inputs;
+#[path = "../../../tests/schema/sql_translation/session.rs"]
+mod session;
+
 use common::plan::mapping::map_tables;
 use common::schema::{CanonicalType, Catalog};
 use common::spec::job::{Endpoint, JobSpec};
@@ -9,8 +14,8 @@ use connector_base::shared::connection::secrets::Secrets;
 use test_support::test_env::{Database, Kind, TestEnv};
 use worker::preflight::plan_preview::preview;
 
-use super::inputs::{QueryGenerator, lines_for};
-use super::session::{Rows, Session};
+use self::inputs::{QueryGenerator, lines_for};
+use self::session::{Rows, Session};
 
 const RANDOM_QUERIES: usize = 150;
 

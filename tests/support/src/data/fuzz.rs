@@ -66,3 +66,12 @@ pub fn mutate(rng: &mut Rng, sample: &str, tokens: &str) -> String {
     }
     chars.into_iter().collect()
 }
+
+pub fn nested_braces(depth: usize) -> String {
+    "{a,".repeat(depth) + "b" + &"}".repeat(depth)
+}
+
+/// Returns an expression whose string grows elevenfold with each of its 12 calls.
+pub fn chained_replace() -> String {
+    "'a'".to_owned() + &".replace('', 'aaaaaaaaaa')".repeat(12) + " == ''"
+}

@@ -7,9 +7,10 @@ use control::state::Command;
 use proto::v1::SubmitJobRequest;
 use proto::v1::admin_client::AdminClient;
 use serde_json::{Value, json};
+use test_support::data::fuzz::{chained_replace, nested_braces};
 use test_support::processes::cluster::Cluster;
 
-use super::{ShopCluster, chained_replace, nested_braces};
+use super::ShopCluster;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_coordinator_refuses_jobs_beyond_its_bounds() {

@@ -1,6 +1,6 @@
 //! Job files of any content are read in linear time into a valid job or a list of problems.
 
-#[path = "../../../src/config/toml_yaml_json_parsing.rs"]
+#[path = "../../src/config/toml_yaml_json_parsing.rs"]
 mod syntax;
 
 use std::path::Path;
@@ -11,9 +11,8 @@ use common::spec::job::JobSpec;
 use common::spec::job_file::{self, FileProblem};
 use control::state::{Command, Entry, State};
 use control::status::{SpecStatus, jobs_status};
+use test_support::data::fuzz::{for_each_seed, mutate};
 use test_support::processes::sterna_command::{Sterna, TestDir};
-
-use super::fuzz::{for_each_seed, mutate};
 
 const TOML: &str = r#"name = "shop"
 accept = ["zero-date:orders.*"]

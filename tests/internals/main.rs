@@ -1,0 +1,8 @@
+//! Tests that need both the binary and the types of product crates. They are compiled again after
+//! every edit in product code, so a test belongs here only if the binary's output cannot show its
+//! result.
+
+mod admission;
+mod explain;
+mod hidden_objects;
+mod job_files;
