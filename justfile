@@ -16,9 +16,9 @@ dist *FOLDER:
 fmt:
     cargo fmt --all
 
-# Run clippy with the settings of CI
+# Build all tests, which runs clippy as CI does
 lint:
-    cargo clippy --profile ci --workspace --all-targets -- -D warnings
+    scripts/cargo test --all-targets --no-run
 
 # Run the tests, or those whose name contains FILTER; --full adds the exhaustive matrices
 test *FILTER:
@@ -26,11 +26,11 @@ test *FILTER:
 
 # Run the unit tests, which need no database server
 unit:
-    cargo test --profile ci --workspace --lib --bins
+    scripts/cargo test --lib --bins
 
 # Run the simulation; SEEDS=N sets the length, `SEED=7 TRACE=1 just sim seeds` traces one seed
 sim *FILTER:
-    SEEDS="${SEEDS:-10000}" cargo test --profile ci --workspace --test sim -- --nocapture {{FILTER}}
+    SEEDS="${SEEDS:-10000}" scripts/cargo test --test sim -- --nocapture {{FILTER}}
 
 # Run randomized migrations on real servers: `just storm SEEDS=1000`; SEED=7 replays one
 storm *SET:

@@ -54,7 +54,7 @@ impl MatrixCell {
     pub fn replay_command(&self) -> String {
         format!(
             "STERNA_CRASH=all STERNA_CRASH_ENGINE={} STERNA_CRASH_PHASE={} STERNA_CRASH_FAULT={} \
-             STERNA_CRASH_SEED={} cargo test --profile ci --test integration -- faults::matrix",
+             STERNA_CRASH_SEED={} scripts/cargo test --test integration -- faults::matrix",
             self.endpoints_name(),
             self.phase.name(),
             self.fault.name(),
