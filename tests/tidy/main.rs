@@ -131,6 +131,7 @@ const LAYER_RULES: &[LayerRule] = &[
             "tests/support/src/wait.rs",
             "tests/fake_coordinator/",
             "tests/support/src/network/fault_proxy.rs",
+            "tests/support/src/servers/postgres.rs",
             "tests/tidy/main.rs",
         ],
         forbidden: &["sleep"],

@@ -153,12 +153,14 @@ PATH="$PATH:/usr/sbin" $AS pgbouncer -q -d "$DIR/$MODE.ini"
 timeout 120 sh -c 'until "$BIN/pg_isready" -q -h 127.0.0.1 -p "$PORT"; do :; done'
 "#;
 
+/// Script that stops the server and removes its directory. A zombie counts as exited: the init
+/// process of a container was observed to take up to two seconds to reap it.
 const WATCHDOG_SCRIPT: &str = r#"
 read -r _
 for pool in "$DIR"/*.pid; do [ ! -s "$pool" ] || kill -KILL "$(cat "$pool")"; done
 if [ -s "$DIR/data/postmaster.pid" ]; then
   pid=$(head -n 1 "$DIR/data/postmaster.pid")
-  kill -QUIT "$pid" && timeout 120 tail -s 0.02 --pid="$pid" -f /dev/null
+  kill -QUIT "$pid" && timeout 120 sh -c 'while grep -qs "^State:.[^Z]" "/proc/$0/status"; do sleep 0.02; done' "$pid"
 fi
 rm -rf "$DIR"
 "#;
