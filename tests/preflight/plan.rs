@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 use test_support::data::dataset;
-use test_support::processes::sterna_command::{CommandOutput, Sterna, TestDir};
+use test_support::processes::sterna_command::{CommandOutput, Sterna};
 use test_support::test_env::{Database, Kind, TestEnv};
 
 fn plan(lab: &TestEnv, from: &Database, to: &Database) -> Sterna {
