@@ -7,10 +7,12 @@
 //! | Module | Contents |
 //! |---|---|
 //! | state | the replicated state and its commands |
+//! | record | the changes to the state that the Raft log holds |
 //! | scheduling | admission, assignment, commit decisions, failure detection |
 //! | throttle | the limits of each job, and the workers' shares of them |
 //! | status | status reports for users and scripts |
 
+pub mod record;
 pub mod scheduling;
 pub mod state;
 pub mod status;

@@ -119,6 +119,10 @@ impl StartError {
                 );
                 return Failure::new(Code::StateDirOther, self.to_string()).fix(fix);
             }
+            StartError::Raft(raft::StartError::NewerFormat(..)) => {
+                let fix = "run the version of Sterna that last used the directory, or a newer one";
+                return Failure::new(Code::StateDirOther, self.to_string()).fix(fix);
+            }
             StartError::Raft(raft::StartError::Full(_)) => Code::StateDirFull,
             StartError::Raft(raft::StartError::Damaged(_) | raft::StartError::Io(_)) => {
                 Code::StateDirDamaged

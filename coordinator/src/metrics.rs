@@ -565,7 +565,7 @@ fn add_table_samples(
         *by_label.entry(table.source.full_name()).or_default() += figure(totals);
     }
     if job.totals.len() > TABLE_LABELS_MAX {
-        let rest = job.totals[TABLE_LABELS_MAX..].iter();
+        let rest = job.totals.iter().skip(TABLE_LABELS_MAX);
         *by_label.entry("other".to_owned()).or_default() += rest.map(&figure).sum::<u64>();
     }
     samples.extend(by_label.into_iter().map(|(table, sum)| {

@@ -5,21 +5,19 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use common::access::AuditedCall;
 use common::base::error_code::{Code, Failure};
 use common::base::id::Millis;
 use common::base::limits::Limits;
 use control::scheduling::cluster_observations::ClusterView;
-use control::state::{Applied, Command, Rejected, State};
+use control::state::{Applied, Command, Entry, Rejected, State};
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use proto::tls::ClusterTls;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::{Code as Grpc, Status};
 
-use crate::api::request_validation;
-use crate::raft::{Consensus, Proposal, ProposeError, RaftRole};
+use crate::raft::{Consensus, ProposeError, RaftRole};
 
 /// Maximum time that a client request waits for the quorum. It is half the proposal timeout, so a
 /// request that times out may still be applied.
@@ -81,22 +79,21 @@ impl CoordinatorContext {
 
     /// Proposes one command for a client and waits until it is applied here.
     pub async fn propose(&self, command: Command) -> Result<Applied, Status> {
-        let draft = self.consensus.with_state(State::draft);
-        if draft.is_some_and(|draft| !request_validation::applies_without_panic(draft, &command)) {
-            return Err(internal_error(
-                "the request was refused because applying it would crash the coordinator",
-            ));
-        }
-        single_result(self.append(Proposal::from(command)).await?)
+        let results = self.change_state(move |state, at| {
+            let commands = vec![command.clone()];
+            state.apply_entry(Entry { at, commands })
+        });
+        results
+            .await?
+            .remove(0)
+            .map_err(|rejected| rejection_status(&rejected))
     }
 
     /// Records a call in the audit log. A call that cannot be recorded must not run.
     pub async fn audit(&self, call: &AuditedCall) -> Result<(), Status> {
-        self.append(Proposal {
-            audit: Some(Box::new(call.clone())),
-            ..Proposal::default()
-        })
-        .await?;
+        let recorded = call.clone();
+        self.change_state(move |state, at| state.record_call(at, recorded.clone()))
+            .await?;
         let AuditedCall {
             caller,
             method,
@@ -107,24 +104,23 @@ impl CoordinatorContext {
         Ok(())
     }
 
-    /// Loads a snapshot file into the replicated state.
-    pub async fn restore(&self, file: Bytes) -> Result<Applied, Status> {
-        single_result(
-            self.append(Proposal {
-                snapshot: Some(file),
-                ..Proposal::default()
-            })
-            .await?,
-        )
+    /// Loads the state of a snapshot file into the replicated state.
+    pub async fn restore(&self, saved: State) -> Result<Applied, Status> {
+        let result = self.change_state(move |state, at| state.restore(saved.clone(), at));
+        result
+            .await?
+            .map_err(|rejected| rejection_status(&rejected))
     }
 
-    async fn append(&self, proposal: Proposal) -> Result<Vec<Result<Applied, Rejected>>, Status> {
-        let appending = self.consensus.append(Proposal {
-            at: self.clock.now(),
-            ..proposal
-        });
-        match tokio::time::timeout(RESPONSE_DEADLINE, appending).await {
-            Ok(results) => results.map_err(propose_error_status),
+    /// Changes the state at the current time, and waits until the change is applied here.
+    async fn change_state<T: Send + 'static>(
+        &self,
+        change: impl Fn(&mut State, Millis) -> T + Send + 'static,
+    ) -> Result<T, Status> {
+        let at = self.clock.now();
+        let changing = self.consensus.change_state(move |state| change(state, at));
+        match tokio::time::timeout(RESPONSE_DEADLINE, changing).await {
+            Ok(result) => result.map_err(propose_error_status),
             Err(_) => Err(no_leader(
                 "a quorum of coordinators did not respond in time",
             )),
@@ -140,13 +136,6 @@ impl CoordinatorContext {
             });
         }
     }
-}
-
-fn single_result(results: Vec<Result<Applied, Rejected>>) -> Result<Applied, Status> {
-    let result = results.into_iter().next();
-    let result = result
-        .ok_or_else(|| internal_error("a Raft proposal was applied but returned no result"))?;
-    result.map_err(|rejected| rejection_status(&rejected))
 }
 
 /// The monotonic clock that timestamps a leader's log entries.

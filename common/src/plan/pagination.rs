@@ -14,7 +14,7 @@ use super::{Plan, TablePlan};
 use crate::base::id::TableNo;
 use crate::base::limits::PAGE_BYTES;
 use crate::schema::ported_object::PortedObject;
-use crate::schema::{Catalog, InspectedTable, Omission, SchemaObject, TableSchema};
+use crate::schema::{Catalog, InspectedTable, SchemaObject, TableSchema};
 use crate::verify::SchemaDifference;
 
 /// Consecutive items of one list of a [`Catalog`].
@@ -38,7 +38,6 @@ pub enum PlanPage {
     Notes(Vec<String>),
     SchemaDifferences(Vec<SchemaDifference>),
     Ported(Vec<PortedObject>),
-    Omissions(Vec<Omission>),
 }
 
 impl Catalog {
@@ -96,31 +95,12 @@ impl Plan {
         }
     }
 
-    /// Reduces the plan to its header and returns its pages.
-    pub fn take_pages(&mut self) -> Vec<PlanPage> {
-        let former = self.former.as_mut().map(take).unwrap_or_default();
-        paginate(take(&mut self.tables))
-            .map(PlanPage::Tables)
-            .chain(paginate(take(&mut self.objects)).map(PlanPage::Objects))
-            .chain(paginate(former).map(PlanPage::FormerObjects))
-            .chain(paginate(take(&mut self.notes)).map(PlanPage::Notes))
-            .chain(paginate(take(&mut self.schema_differences)).map(PlanPage::SchemaDifferences))
-            .chain(paginate(take(&mut self.ported)).map(PlanPage::Ported))
-            .chain(paginate(take(&mut self.omissions)).map(PlanPage::Omissions))
-            .chain(paginate(self.strategy.inventory.take_objects()).map(PlanPage::Objects))
-            .collect()
-    }
-
     pub fn append_page(&mut self, page: PlanPage) {
         match page {
             PlanPage::Tables(tables) => self.tables.extend(tables),
-            PlanPage::Objects(mut objects) => {
-                self.strategy.inventory.take_from(&mut objects);
-                self.objects.extend(objects);
-            }
+            PlanPage::Objects(objects) => self.objects.extend(objects),
             PlanPage::FormerObjects(objects) => self.former.get_or_insert_default().extend(objects),
             PlanPage::Ported(objects) => self.ported.extend(objects),
-            PlanPage::Omissions(omissions) => self.omissions.extend(omissions),
             PlanPage::Notes(notes) => self.notes.extend(notes),
             PlanPage::SchemaDifferences(found) => self.schema_differences.extend(found),
         }

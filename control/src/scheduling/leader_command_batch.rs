@@ -35,9 +35,7 @@ pub fn build_proposal(
     {
         return commands;
     }
-    let Some(mut ahead) = state.draft() else {
-        return commands;
-    };
+    let mut ahead = state.clone();
     let mut applied = 0;
     for _ in 0..LOOKAHEAD_STEPS_MAX {
         ahead.apply_entry(Entry {

@@ -105,7 +105,7 @@ impl Parallelism {
     pub fn of_job(state: &State, view: &ClusterView, id: JobId, job: &Job) -> Parallelism {
         let is_copying = job.phase == Phase::Copying && job.ending.is_none();
         let waiting = if is_copying {
-            job.index.waiting.len() as u32
+            job.index.waiting.size() as u32
         } else {
             0
         };

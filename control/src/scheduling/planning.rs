@@ -1,11 +1,11 @@
-//! Turns an inspected job into the commands that adopt or refuse its plan.
+//! Turns an inspected job into the command that adopts or refuses its plan.
 //!
 //! A small job is planned within a leader tick. A large one takes seconds, so the leader copies its
-//! [`PlanningInput`] out of the state, plans it on another thread and proposes the plan in pages.
+//! [`PlanningInput`] out of the state, and plans it on another thread.
 
 use std::sync::Arc;
 
-use crate::state::{Command, Job, PlanAttempt, State};
+use crate::state::{Command, Job, State};
 use common::assessment::planning::plan_assessment;
 use common::base::error_code::Failure;
 use common::base::id::JobId;
@@ -19,7 +19,9 @@ use common::verify::planner::plan_verification;
 
 /// Everything that planning a job reads from the replicated state.
 pub struct PlanningInput {
-    pub attempt: PlanAttempt,
+    pub job: JobId,
+    inspection: usize,
+    seed: u64,
     spec: JobSpec,
     catalog: Catalog,
     pages: Vec<Arc<CatalogPage>>,
@@ -39,10 +41,7 @@ pub(super) fn plan_small_job(state: &State, id: JobId, job: &Job, seed: u64) -> 
     if is_large(state, id, job) {
         return None;
     }
-    Some(match PlanningInput::new(state, id, job, seed)?.build() {
-        Ok(plan) => Command::AdoptPlan { job: id, plan },
-        Err(failure) => Command::RefusePlan { job: id, failure },
-    })
+    Some(PlanningInput::new(state, id, job, seed)?.into_command())
 }
 
 fn is_large(state: &State, id: JobId, job: &Job) -> bool {
@@ -98,14 +97,10 @@ impl PlanningInput {
 
     fn new(state: &State, id: JobId, job: &Job, seed: u64) -> Option<PlanningInput> {
         let catalog = job.catalog.as_deref()?;
-        let attempt = PlanAttempt {
-            job: id,
-            tasks: job.tasks.len() as u32,
-            seed,
-        };
-        state.check_plan_attempt(attempt).ok()?;
         Some(PlanningInput {
-            attempt,
+            job: id,
+            inspection: state.unplanned_inspection(id)?,
+            seed,
             spec: job.spec.clone(),
             catalog: catalog.clone(),
             pages: state.catalog_pages(id).cloned().collect(),
@@ -118,35 +113,26 @@ impl PlanningInput {
         })
     }
 
-    /// Plans the job. Returns the commands to propose, in order and in one Raft log entry each.
-    pub fn into_commands(self) -> Vec<Command> {
-        let attempt = self.attempt;
-        let mut header = match self.build() {
-            Ok(plan) => plan,
-            Err(failure) => {
-                return vec![Command::RefusePlan {
-                    job: attempt.job,
-                    failure,
-                }];
-            }
-        };
-        let stage = |(index, page)| Command::StagePlanPage {
-            attempt,
-            index,
-            page,
-        };
-        let mut commands: Vec<Command> = (0u32..).zip(header.take_pages()).map(stage).collect();
-        let pages = commands.len() as u32;
-        commands.push(Command::AdoptStagedPlan {
-            attempt,
-            pages,
-            header,
-        });
-        commands
+    /// Returns a test of whether the job still awaits a plan of this input.
+    pub fn is_current(&self) -> impl Fn(&State) -> bool + use<> {
+        let (job, inspection) = (self.job, self.inspection);
+        move |state| state.unplanned_inspection(job) == Some(inspection)
+    }
+
+    /// Plans the job. Returns the command that adopts or refuses the plan.
+    pub fn into_command(self) -> Command {
+        let job = self.job;
+        match self.build() {
+            Ok(plan) => Command::AdoptPlan {
+                job,
+                plan: Box::new(plan),
+            },
+            Err(failure) => Command::RefusePlan { job, failure },
+        }
     }
 
     fn build(self) -> Result<Plan, Failure> {
-        let (mut catalog, seed) = (self.catalog, self.attempt.seed);
+        let (mut catalog, seed) = (self.catalog, self.seed);
         for page in self.pages {
             catalog.append_page(Arc::unwrap_or_clone(page));
         }

@@ -46,7 +46,7 @@ impl ClusterView {
 
 fn observe_job(state: &State, view: &ClusterView, id: JobId, job: &Job) -> JobProgress {
     let (now, before) = (view.now, view.progress.get(&id));
-    let open_tasks = job.index.tasks.waiting.len() + job.leased_tasks().count();
+    let open_tasks = job.index.tasks.waiting.size() + job.leased_tasks().count();
     let finished = (job.phase, job.committed(), job.tasks.len() - open_tasks);
     let mut has_progressed = is_idle(state, view, id, job);
     let limits = view.throttles.gate(state, id);

@@ -5,7 +5,7 @@
 //! Cutovers and streams never wait for a slot. Bulk work shares the free slots equally among the
 //! jobs, and is never preempted. A queued job may only continue to read the change log.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque, btree_set};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::admission::queued_jobs;
 use super::cluster_observations::ClusterView;
@@ -421,7 +421,7 @@ impl WriterPolicy {
 
 /// The waiting partitions of a job, in the order of their assignment.
 struct PartitionQueue<'a> {
-    unvisited: btree_set::Iter<'a, (Millis, u32, PartitionNo)>,
+    unvisited: Box<dyn Iterator<Item = &'a (Millis, u32, PartitionNo)> + 'a>,
     /// Partitions split off in this call, which can be assigned immediately because their numbers
     /// and extents are known.
     cut_off: VecDeque<(PartitionNo, Option<PartitionExtent>)>,
@@ -445,13 +445,13 @@ impl<'a> PartitionQueue<'a> {
         let budget = budget.min(capacity.budget[0]).min(capacity.budget[1]);
         let leased = job.index.by_worker.values().flatten();
         PartitionQueue {
-            unvisited: job.index.waiting.iter(),
+            unvisited: Box::new(job.index.waiting.iter()),
             cut_off: VecDeque::new(),
             next: PartitionNo(job.partitions().len() as u32),
             locked: leased
                 .filter_map(|no| single_writer_table(job, *no))
                 .collect(),
-            waiting: job.index.waiting.len() as u32,
+            waiting: job.index.waiting.size() as u32,
             budget: budget.min(capacity.streams).min(capacity.snapshot_reads()),
         }
     }

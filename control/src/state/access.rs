@@ -54,19 +54,17 @@ impl State {
             })
     }
 
-    /// Appends a call to the audit log. This changes nothing else, so coordinators of older versions, which skip it,
-    /// still agree on every job.
+    /// Appends a call to the audit log.
     pub fn record_call(&mut self, at: Millis, call: AuditedCall) {
-        let seq = self.audit_log.back().map_or(1, |last| last.seq + 1);
-        self.audit_log.push_back(AuditRecord { seq, at, call });
+        let seq = self.audit_log.last().map_or(1, |last| last.seq + 1);
+        self.audit_log.push(AuditRecord { seq, at, call });
         if self.audit_log.len() > AUDIT_RECORDS_MAX {
-            self.audit_log.pop_front();
+            self.audit_log.drop_front(1);
         }
     }
 
     /// Returns the audit records after `seq`, oldest first.
     pub fn audit_records_after(&self, seq: u64) -> impl Iterator<Item = &AuditRecord> {
-        let first = self.audit_log.partition_point(|record| record.seq <= seq);
-        self.audit_log.range(first..)
+        self.audit_log.after(move |record| record.seq <= seq)
     }
 }

@@ -1,5 +1,5 @@
-//! The commands that change the replicated state. A Raft log entry holds a timestamp and a batch of
-//! commands.
+//! The commands that change the replicated state. They are never stored: the Raft log holds their
+//! effects.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,7 +8,7 @@ use common::base::error_code::{ErrorClass, Failure};
 use common::base::id::{JobId, JobUid, Millis, PartitionNo, TaskNo, WorkerId};
 use common::cdc::Position;
 use common::cutover::Side;
-use common::plan::pagination::{CatalogPage, PlanPage};
+use common::plan::pagination::CatalogPage;
 use common::plan::{LoadSummary, Plan};
 use common::protocol::lease::{Decision, Epoch, Lease};
 use common::protocol::messages::WorkerHello;
@@ -18,7 +18,7 @@ use common::schema::Catalog;
 use common::spec::job::{JobSpec, JobSpecExtension, NotifyEvent, RewriteOverrides};
 use common::throttle::{ThrottleReason, ThrottleSettings};
 
-/// One entry of the Raft log. Its timestamp is the state's only source of time.
+/// The commands whose effects are logged together. The timestamp is the state's only source of time.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Entry {
     pub at: Millis,
@@ -35,15 +35,6 @@ pub enum Intent {
     /// Roll back undecided transactions and remove Sterna's metadata from the target. Copied rows
     /// are kept.
     Cancel,
-}
-
-/// Identifies one run of the planner for a large job.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PlanAttempt {
-    pub job: JobId,
-    /// The job's number of tasks, which grows with every new inspection.
-    pub tasks: u32,
-    pub seed: u64,
 }
 
 /// A change to the replicated state. Every command either takes effect or is rejected without
@@ -257,25 +248,13 @@ pub enum Command {
     },
     AdoptPlan {
         job: JobId,
-        plan: Plan,
+        plan: Box<Plan>,
     },
     /// Store one page of a large catalog. The result of the inspect task then holds only the header.
     StageCatalogPage {
         lease: Lease,
         index: u32,
         page: CatalogPage,
-    },
-    /// Store one page of a large plan.
-    StagePlanPage {
-        attempt: PlanAttempt,
-        index: u32,
-        page: PlanPage,
-    },
-    /// Adopt the plan that consists of `header` and exactly this many staged pages.
-    AdoptStagedPlan {
-        attempt: PlanAttempt,
-        pages: u32,
-        header: Plan,
     },
     /// Fail a job because planning found errors. No database has been changed.
     RefusePlan {

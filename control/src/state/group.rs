@@ -369,7 +369,7 @@ impl State {
             listed.sort();
         }
         group.members = listed.iter().map(|(_, label)| label.clone()).collect();
-        for (id, job) in &mut self.jobs {
+        for (id, job) in self.jobs.iter_mut() {
             let owner = job.parent().unwrap_or(*id);
             if let Some(index) = listed.iter().position(|(member, _)| *member == owner) {
                 group.index = index;

@@ -1,8 +1,8 @@
-//! The replicated state machine, which changes only by applying Raft log entries.
+//! The replicated state, and the commands by which the leader changes it.
 //!
-//! Applying an entry is deterministic and total: every coordinator gets the same result, a rejected
-//! command changes nothing, and no command panics. Time comes from the entry. There are no side
-//! effects to lose, because all pending work is derived from the state.
+//! Applying a command is deterministic and total: a rejected command changes nothing, and no command
+//! panics. Time comes from the [`Entry`]. There are no side effects to lose, because all pending work
+//! is derived from the state. Cloning the state is cheap, because copies share their large parts.
 
 mod access;
 mod cdc;
@@ -14,19 +14,20 @@ mod extension;
 mod group;
 mod invariants;
 mod job;
+mod records;
 mod restore;
 mod staged_pages;
 mod table;
 mod verify;
 mod worker_membership;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 pub use self::cdc::recovery_state::{ResyncStatus, ResyncStep};
 pub use self::command::{
-    Applied, Command, Entry, Intent, OperatorRequest, PlanAttempt, Rejected, SwitchRequest,
+    Applied, Command, Entry, Intent, OperatorRequest, Rejected, SwitchRequest,
 };
 pub(crate) use self::copy::partition_split::PartitionExtent;
 pub use self::copy::partition_state::{DecidedTransaction, Partition, PartitionStage};
@@ -39,35 +40,30 @@ pub use self::job::outage::Outage;
 pub use self::job::phase::{Ending, Phase};
 pub use self::job::task_state::{Task, TaskStage};
 pub use self::job::{CopyConsistency, Job, TableTotals};
-use self::staged_pages::{StagedCatalog, StagedPlan};
+use self::staged_pages::StagedCatalog;
 pub use self::table::alterations::TableChangeCounts;
 pub use self::table::{TableState, TableStatus};
 pub use self::verify::repair_owner::RepairOwner;
 pub use self::worker_membership::Worker;
+use crate::record::{SharedMap, SharedVec};
 use common::access::{AuditRecord, Credentials, CredentialsExtension};
 use common::base::id::{JobId, Millis, PartitionNo, TaskNo, WorkerId};
 use common::base::limits::EVENTS_MAX;
 use common::protocol::messages::WorkerHello;
 
-/// Maximum total number of partitions, ranges, tables and workers at which the state can be cloned
-/// in well under a millisecond.
-const DRAFT_MAX: usize = 4_096;
-
 /// The cluster's replicated state: its jobs, workers and recent events.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct State {
-    jobs: BTreeMap<JobId, Job>,
+    jobs: SharedMap<JobId, Job>,
     /// Completed migrations that were evicted from `jobs`, by name.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    retired: BTreeMap<String, RetiredJob>,
+    #[serde(default, skip_serializing_if = "SharedMap::is_empty")]
+    retired: SharedMap<String, RetiredJob>,
     /// The members of each completed group that was evicted, the primary first.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     retired_groups: BTreeMap<String, Vec<JobId>>,
-    /// The pages of large catalogs and plans, kept until planning ends.
+    /// The pages of large catalogs, kept until planning ends.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     staged_catalogs: BTreeMap<JobId, StagedCatalog>,
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    staged_plans: BTreeMap<JobId, StagedPlan>,
     workers: BTreeMap<WorkerId, Worker>,
     /// An index of the workers by their unique names.
     #[serde(skip)]
@@ -76,14 +72,14 @@ pub struct State {
     next_worker: u32,
     /// The time of the last entry. It never decreases, even if the leader's clock does.
     now: Millis,
-    events: VecDeque<Event>,
+    events: SharedVec<Event>,
     next_event: u64,
     #[serde(default, skip_serializing_if = "Credentials::is_empty")]
     credentials: Credentials,
     #[serde(default, skip_serializing_if = "CredentialsExtension::is_empty")]
     credentials_extension: CredentialsExtension,
-    #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
-    audit_log: VecDeque<AuditRecord>,
+    #[serde(default, skip_serializing_if = "SharedVec::is_empty")]
+    audit_log: SharedVec<AuditRecord>,
 }
 
 impl State {
@@ -171,15 +167,9 @@ impl State {
             Command::RecordSourceChanged { lease, failure } => self.start_failover(lease, failure),
             Command::Release { lease } => self.release(lease),
             Command::RecordTask { lease, result } => self.record_task(lease, result),
-            Command::AdoptPlan { job, plan } => self.adopt_plan(job, plan),
+            Command::AdoptPlan { job, plan } => self.adopt_plan(job, *plan),
             Command::StageCatalogPage { lease, index, page } => {
                 self.stage_catalog_page(lease, index, page)
-            }
-            Command::StagePlanPage { attempt, index, page } => {
-                self.stage_plan_page(attempt, index, page)
-            }
-            Command::AdoptStagedPlan { attempt, pages, header } => {
-                self.adopt_staged_plan(attempt, pages, header)
             }
             Command::RefusePlan { job, failure } => self.refuse_plan(job, failure),
         }
@@ -205,42 +195,9 @@ impl State {
         Ok(Applied::Done)
     }
 
-    /// Returns a copy of the state, without events, for trying out commands. Returns `None` if
-    /// cloning would take longer than committing a log entry.
-    pub fn draft(&self) -> Option<State> {
-        let size = |job: &Job| {
-            // A verification or repair job has one task per range instead of partitions.
-            let parts = if job.spec.purpose.is_migration() {
-                job.partitions().len()
-            } else {
-                job.tasks.len()
-            };
-            parts + job.totals.len()
-        };
-        let size: usize = self.jobs.values().map(size).sum();
-        (size + self.workers.len() <= DRAFT_MAX).then(|| State {
-            jobs: self.jobs.clone(),
-            // No command that a draft must predict depends on retired jobs.
-            retired: BTreeMap::new(),
-            retired_groups: BTreeMap::new(),
-            staged_catalogs: self.staged_catalogs.clone(),
-            staged_plans: self.staged_plans.clone(),
-            workers: self.workers.clone(),
-            names: self.names.clone(),
-            next_job: self.next_job,
-            next_worker: self.next_worker,
-            now: self.now,
-            events: VecDeque::new(),
-            next_event: self.next_event,
-            credentials: self.credentials.clone(),
-            credentials_extension: self.credentials_extension.clone(),
-            audit_log: VecDeque::new(),
-        })
-    }
-
     /// Rebuilds the in-memory indexes. Call this after deserializing a snapshot.
     pub fn reindex(&mut self) {
-        self.jobs.values_mut().for_each(Job::reindex);
+        self.jobs.iter_mut().for_each(|(_, job)| job.reindex());
         self.names = self.index_worker_names();
     }
 
@@ -301,8 +258,7 @@ impl State {
 
     /// Returns the events after `seq`, oldest first.
     pub fn events_after(&self, seq: u64) -> impl DoubleEndedIterator<Item = &Event> {
-        let first = self.events.partition_point(|event| event.seq <= seq);
-        self.events.range(first..)
+        self.events.after(move |event| event.seq <= seq)
     }
 
     pub(crate) fn job_mut(&mut self, id: JobId) -> Result<&mut Job, Rejected> {
@@ -316,14 +272,14 @@ impl State {
 
     pub(crate) fn log(&mut self, job: Option<JobId>, kind: EventKind) {
         self.next_event += 1;
-        self.events.push_back(Event {
+        self.events.push(Event {
             seq: self.next_event,
             at: self.now,
             job,
             kind,
         });
         if self.events.len() > EVENTS_MAX {
-            self.events.pop_front();
+            self.events.drop_front(1);
         }
     }
 }

@@ -48,8 +48,8 @@ impl State {
         for name in saved.credentials_extension.revoked_users {
             self.revoke_user(name);
         }
-        for record in std::mem::replace(&mut self.audit_log, saved.audit_log) {
-            self.record_call(record.at, record.call);
+        for record in std::mem::replace(&mut self.audit_log, saved.audit_log).iter() {
+            self.record_call(record.at, record.call.clone());
         }
         let unfinished = self
             .jobs()

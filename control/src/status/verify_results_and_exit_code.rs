@@ -53,7 +53,7 @@ pub(super) fn verify_status(job: &Job) -> Option<VerifyStatus> {
         .sum();
     let sampled = matches!(&job.spec.purpose, JobPurpose::Verify(o) if o.sample_permille.is_some());
     Some(VerifyStatus {
-        tables: job.verdicts.clone(),
+        tables: job.verdicts.iter().cloned().collect(),
         schema: plan.map_or_else(Vec::new, |plan| plan.schema_differences.clone()),
         differing: differing.collect(),
         untold: (all.differing() + all.in_flight + all.representation).saturating_sub(listed),

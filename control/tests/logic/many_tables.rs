@@ -107,10 +107,17 @@ impl Replica {
         (lease, commands)
     }
 
-    fn plan(&self, seed: u64) -> Vec<Command> {
-        PlanningInput::next_large_job(&self.0, seed)
-            .expect("a job to plan")
-            .into_commands()
+    fn planning_input(&self) -> PlanningInput {
+        PlanningInput::next_large_job(&self.0, 0).expect("a job to plan")
+    }
+
+    fn adopt(&mut self, input: PlanningInput) {
+        assert!(input.is_current()(&self.0));
+        let (at, commands) = (Millis(1), vec![input.into_command()]);
+        assert_eq!(
+            self.0.apply_entry(Entry { at, commands }),
+            [Ok(Applied::Done)]
+        );
     }
 
     fn assert_planned(&self, catalog: Catalog) {
@@ -120,7 +127,7 @@ impl Replica {
             "the adopted plan differs"
         );
         let state = serde_json::to_value(&self.0).expect("a state");
-        assert!(state["staged_catalogs"].is_null() && state["staged_plans"].is_null());
+        assert!(state["staged_catalogs"].is_null());
     }
 }
 
@@ -136,13 +143,9 @@ fn pages_of_interrupted_uploads_are_never_mixed() {
     replica.apply_all(&upload[..2]);
     replica.apply_all(&upload);
 
-    let (old_leader, new_leader) = (replica.plan(1), replica.plan(2));
-    replica.apply_all(&old_leader[..2]);
-    replica.apply_all(&new_leader[..2]);
-    for command in old_leader[2..].iter().chain(new_leader.last()) {
-        assert!(replica.apply(command).is_err());
-    }
-    replica.apply_all(&new_leader[2..]);
+    let old_leader = replica.planning_input();
+    replica.adopt(replica.planning_input());
+    assert!(!old_leader.is_current()(&replica.0));
     replica.assert_planned(catalog("new", 12));
 }
 
@@ -162,7 +165,7 @@ fn changed_options_invalidate_a_planning_attempt() {
     let mut replica = Replica::new();
     let (_, upload) = replica.inspect(0, catalog("old", 10));
     replica.apply_all(&upload);
-    let outdated = replica.plan(1);
+    let outdated = replica.planning_input();
     let spec = Box::new(JobSpec {
         exclude: vec!["old*".to_owned()],
         ..spec()
@@ -174,13 +177,8 @@ fn changed_options_invalidate_a_planning_attempt() {
     }]);
     let (_, upload) = replica.inspect(1, catalog("new", 10));
     replica.apply_all(&upload);
-    assert!(
-        outdated
-            .iter()
-            .all(|command| replica.apply(command).is_err())
-    );
-    let current = replica.plan(1);
-    replica.apply_all(&current);
+    assert!(!outdated.is_current()(&replica.0));
+    replica.adopt(replica.planning_input());
     replica.assert_planned(catalog("new", 10));
 }
 

@@ -462,7 +462,12 @@ fn a_finished_page_range_table_is_kept_when_a_failed_rewrite_is_resumed() {
         .apply(Command::RecordTask { lease, result })
         .expect("accepted");
     world.run_until(|job| job.committed() > 2 && job.totals[0].committed == 2);
-    let finished = world.job().partitions()[..2].to_vec();
+    let finished = world
+        .job()
+        .partitions()
+        .range(0..2)
+        .cloned()
+        .collect::<Vec<_>>();
 
     world.act(Action::Write(2));
     world.act(Action::Write(3));
@@ -470,5 +475,13 @@ fn a_finished_page_range_table_is_kept_when_a_failed_rewrite_is_resumed() {
     world.fail_at(|task| matches!(task, TaskKind::Repair { .. }));
     world.act(Action::Write(0));
     world.run_until(|job| job.phase == Phase::Completed);
-    assert_eq!(world.job().partitions()[..2].to_vec(), finished);
+    assert_eq!(
+        world
+            .job()
+            .partitions()
+            .range(0..2)
+            .cloned()
+            .collect::<Vec<_>>(),
+        finished
+    );
 }

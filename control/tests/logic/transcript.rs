@@ -413,7 +413,7 @@ fn format_state(state: &State) -> Vec<String> {
     )];
     // Transcripts of CDC jobs show tasks but omit partitions.
     let partitions = if job.is_followed() {
-        &[]
+        &Default::default()
     } else {
         job.partitions()
     };

@@ -73,8 +73,8 @@ pub enum Bug {
     WallClock,
     /// Tasks that are already leased are scheduled again.
     ForgetsLeases,
-    /// `apply` uses its own clock in addition to the entry's timestamp.
-    ClockInApply,
+    /// The leader changes its state without logging the change.
+    UnloggedChange,
     /// The state's indexes are not rebuilt after a snapshot is restored.
     NoReindex,
     /// Snapshots omit the workers.
@@ -267,7 +267,7 @@ pub const BUG_CASES: &[BugCase] = bug_cases! {
     [WallClock] => "liveness" 43;
     [MoreSlots] => "bounded" 0;
     [ForgetsLeases] => "schedule_stable" 0;
-    [ClockInApply] => "replay" 0;
+    [UnloggedChange] => "replay" 0;
     [NoReindex] => "replay" 0 "state" 0;
     [SnapshotLosesWorkers] => "state" 3 "replay" 0;
     [SnapshotLosesEpochs] => "state" 0 "replay" 0;

@@ -115,6 +115,7 @@ impl ClusterModel {
             at: self.view.now,
             commands: vec![command],
         };
+        let mut follower = self.state.clone();
         let answer = self
             .state
             .apply_entry(entry)
@@ -122,6 +123,9 @@ impl ClusterModel {
             .expect("one result per command");
         let broken = self.state.check();
         assert!(broken.is_empty(), "{broken:?}");
+        let change = self.state.change_since(&follower);
+        follower.apply_change(change).expect("the change fits");
+        assert!(follower == self.state, "a follower has another state");
         answer
     }
 

@@ -1,7 +1,5 @@
 //! The gRPC service for tokens, revocation, the audit log, snapshots and the deletion of jobs.
 
-use std::panic::catch_unwind;
-
 use common::access::{Role, Token, canonical_serial, check_user_name};
 use common::base::error_code::{Code, Failure};
 use common::base::failure_json::API_VERSION;
@@ -299,24 +297,15 @@ impl OperatorService {
         let mut in_use = self.coordinator_names().await;
         in_use.push(caller);
         in_use.retain(|_| self.shared.tls.is_some());
-        // Every coordinator must be able to apply the entry, now and at each start.
-        let trial = tokio::task::spawn_blocking(move || {
-            let restore = || {
-                snapshot_file::decode(&request.data).and_then(|saved| {
-                    check_not_revoked(&saved, &in_use)?;
-                    Ok(State::default().restore(saved, proto::tls::now()))
-                })
-            };
-            match catch_unwind(restore) {
-                Ok(Ok(_)) => Ok(request.data),
-                Ok(Err(failure)) => Err(proto::failure_to_status(Grpc::InvalidArgument, &failure)),
-                Err(_) => Err(usage("the snapshot contains an inconsistent state")),
-            }
+        let decoding = tokio::task::spawn_blocking(move || {
+            let saved = snapshot_file::decode(&request.data)?;
+            check_not_revoked(&saved, &in_use).map(|()| saved)
         });
-        let file = trial
+        let saved = decoding
             .await
-            .map_err(|error| internal_error(&error.to_string()))??;
-        self.shared.restore(file.into()).await?;
+            .map_err(|_| usage("the snapshot contains an inconsistent state"))?
+            .map_err(|failure| proto::failure_to_status(Grpc::InvalidArgument, &failure))?;
+        self.shared.restore(saved).await?;
         Ok(self.jobs_reply())
     }
 

@@ -3,13 +3,10 @@
 //! Every coordinator applies a committed entry, and applies it again at every start. An entry that cannot be
 //! replicated or applied would therefore stop the whole cluster for good.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
-
 use common::base::error_code::{Code, Failure};
 use common::base::id::JobUid;
 use common::spec::job::{JobPurpose, JobSpec, JobSpecExtension};
 use common::transform::expression;
-use control::state::{Command, State};
 use tonic::{Code as Grpc, Status};
 
 /// Maximum size of a job as JSON. It is several times the JSON size of the largest allowed job
@@ -119,18 +116,6 @@ pub fn admit_reload(spec: JobSpec, tables: &[String]) -> Result<(), Status> {
         Some(problem) => Err(invalid_request(Code::Usage, problem.message)),
         None => Ok(()),
     }
-}
-
-/// Applies `command` to a copy of the state, so that a bug which validation missed fails only this request.
-pub fn applies_without_panic(mut draft: State, command: &Command) -> bool {
-    let at = draft.now();
-    catch_unwind(AssertUnwindSafe(|| {
-        draft.apply_entry(control::state::Entry {
-            at,
-            commands: vec![command.clone()],
-        })
-    }))
-    .is_ok()
 }
 
 pub(super) fn check_size(bytes: usize, bytes_max: usize) -> Result<(), Status> {

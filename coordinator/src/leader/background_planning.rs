@@ -8,11 +8,10 @@ use std::time::Duration;
 use common::base::error_code::{Code, Failure};
 use common::base::limits::TICK_MS;
 use control::scheduling::planning::PlanningInput;
-use control::state::Command;
+use control::state::{Command, Entry};
 use tokio::time::sleep;
 
 use super::{RETRY_DELAY, random_seed};
-use crate::raft::ProposeError;
 use crate::shared_context::CoordinatorContext;
 
 /// Runs until it is dropped at the end of the leader's term.
@@ -32,32 +31,24 @@ pub(super) async fn plan_large_jobs(shared: CoordinatorContext) {
 }
 
 async fn plan_job(shared: &CoordinatorContext, input: PlanningInput) -> Result<(), String> {
-    let (consensus, attempt) = (&shared.consensus, input.attempt);
-    let refusal = |code: Code, what: String| {
-        vec![Command::RefusePlan {
-            job: attempt.job,
-            failure: Failure::new(code, what),
-        }]
-    };
-    let commands = match tokio::task::spawn_blocking(move || input.into_commands()).await {
-        Ok(commands) => commands,
-        Err(error) if error.is_panic() => {
-            refusal(Code::Internal, format!("planning failed: {error}"))
-        }
+    let (job, is_current) = (input.job, input.is_current());
+    let command = match tokio::task::spawn_blocking(move || input.into_command()).await {
+        Ok(command) => command,
+        Err(error) if error.is_panic() => Command::RefusePlan {
+            job,
+            failure: Failure::new(Code::Internal, format!("planning failed: {error}")),
+        },
         Err(error) => return Err(error.to_string()),
     };
-    for command in commands {
-        let is_current = consensus.with_state(|state| state.check_plan_attempt(attempt));
-        is_current.map_err(|rejected| rejected.to_string())?;
-        let mut results = consensus.propose(vec![command], shared.clock.now()).await;
-        if let Err(ProposeError::Refused(what)) = results {
-            results = consensus
-                .propose(refusal(Code::JobFile, what), shared.clock.now())
-                .await;
-        }
-        for result in results.map_err(|error| error.to_string())? {
-            result.map_err(|rejected| rejected.to_string())?;
-        }
+    // The plan is too large to keep a second copy for a repetition, which plans again instead.
+    let (at, commands) = (shared.clock.now(), vec![command]);
+    let mut entry = Some(Entry { at, commands });
+    let adopt = shared.consensus.change_state(move |state| {
+        let entry = entry.take().filter(|_| is_current(state))?;
+        state.apply_entry(entry).pop()
+    });
+    match adopt.await.map_err(|error| error.to_string())? {
+        Some(result) => result.map(drop).map_err(|rejected| rejected.to_string()),
+        None => Err("the job has changed meanwhile".to_owned()),
     }
-    Ok(())
 }

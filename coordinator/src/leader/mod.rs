@@ -11,10 +11,8 @@ pub(crate) mod worker_sessions;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use common::base::error_code::{Code, ErrorClass, Failure};
 use common::base::fault_injection::Fault;
-use common::base::limits::{COMMANDS_PER_ENTRY_MAX, TICK_MS};
-use common::protocol::task::TaskResult;
+use common::base::limits::TICK_MS;
 use control::scheduling::cluster_observations::ClusterView;
 use control::scheduling::failure_detector::WorkerHealth;
 use control::scheduling::leader_command_batch::build_proposal;
@@ -216,11 +214,9 @@ impl LeaderLoop {
         {
             return TickOutcome::Refused;
         }
-        for entry in split_into_entries(commands) {
-            match self.propose(entry).await {
-                TickOutcome::Applied => {}
-                other => return other,
-            }
+        match self.propose(commands).await {
+            TickOutcome::Applied => {}
+            other => return other,
         }
         if fault_injection::inject(Fault::LeaderAfterPropose).await
             || (switches && fault_injection::inject(Fault::CutoverAfterSwitch).await)
@@ -248,9 +244,6 @@ impl LeaderLoop {
     async fn propose(&mut self, commands: Vec<Command>) -> TickOutcome {
         let tally = self.shared.counters.clone();
         let lost = self.count_expired_workers(&commands);
-        let large = commands.first().filter(|c| is_large(c));
-        let instead =
-            large.and_then(|c| oversize_failure(c, "the plan is too large for one Raft log entry"));
         let proposal = self
             .shared
             .consensus
@@ -258,18 +251,8 @@ impl LeaderLoop {
         let answers = match self.with_lease_timeout(proposal).await {
             Ok(answers) => answers,
             Err(ProposeError::Refused(what)) => {
-                tracing::error!(what, "Raft log entry rejected");
-                let Some(instead) = instead else {
-                    return TickOutcome::Refused;
-                };
-                let proposal = self
-                    .shared
-                    .consensus
-                    .propose(vec![instead], self.shared.clock.now());
-                match self.with_lease_timeout(proposal).await {
-                    Ok(answers) => answers,
-                    Err(_) => return TickOutcome::Refused,
-                }
+                tracing::error!(what, "the leader's commands could not be applied");
+                return TickOutcome::Refused;
             }
             Err(ProposeError::StorageFull(what)) => {
                 if !tally.storage_full.swap(true, Ordering::Relaxed) {
@@ -328,45 +311,6 @@ impl LeaderLoop {
         if !due.is_empty() && !fault_injection::inject(Fault::LeaderBeforeDirectives).await {
             leader.send(due);
         }
-    }
-}
-
-/// Groups a tick's commands into Raft entries, usually one. A catalog or plan can reach the maximum
-/// entry size, so each gets its own entry.
-fn split_into_entries(commands: Vec<Command>) -> Vec<Vec<Command>> {
-    let (large, small): (Vec<_>, Vec<_>) = commands.into_iter().partition(is_large);
-    let mut entries: Vec<Vec<Command>> = Vec::new();
-    for command in small {
-        match entries.last_mut() {
-            Some(entry) if entry.len() < COMMANDS_PER_ENTRY_MAX => entry.push(command),
-            _ => entries.push(vec![command]),
-        }
-    }
-    entries.extend(large.into_iter().map(|command| vec![command]));
-    entries
-}
-
-fn is_large(command: &Command) -> bool {
-    match command {
-        Command::AdoptPlan { .. } => true,
-        Command::RecordTask { result, .. } => matches!(result, TaskResult::Inspected(_)),
-        _ => false,
-    }
-}
-
-/// Returns a command that fails the job, to be proposed instead of a `command` that does not fit in
-/// a Raft entry.
-fn oversize_failure(command: &Command, what: &str) -> Option<Command> {
-    let failure =
-        Failure::new(Code::JobFile, what).fix("increase bucket_bytes and partition_bytes");
-    match command {
-        Command::AdoptPlan { job, .. } => Some(Command::RefusePlan { job: *job, failure }),
-        Command::RecordTask { lease, .. } => Some(Command::RecordFailed {
-            lease: *lease,
-            class: ErrorClass::Permanent,
-            failure,
-        }),
-        _ => None,
     }
 }
 

@@ -52,6 +52,8 @@ pub enum StartError {
         owner: String,
         name: String,
     },
+    #[error("cannot use state directory {0}: {1}")]
+    NewerFormat(PathBuf, store::StoreError),
     #[error("the state directory is full: {0}")]
     Full(String),
     #[error("cannot use the state directory: {0}")]
@@ -67,6 +69,7 @@ pub(super) fn start_error(config: &RaftConfig, error: DiskError) -> StartError {
             owner,
             name: config.name.clone(),
         },
+        DiskError::NewerFormat(error) => StartError::NewerFormat(config.data_dir.clone(), error),
         DiskError::Full(what) => StartError::Full(what),
         DiskError::Io(_) | DiskError::Closed => StartError::Io(std::io::Error::other(error)),
     }

@@ -9,6 +9,7 @@ mod bootstrap;
 mod error;
 mod injectable_io;
 mod membership;
+mod proposals;
 mod rpc_client;
 mod rpc_server;
 pub mod snapshot_file;
@@ -24,9 +25,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use common::base::id::Millis;
 use common::base::limits::MESSAGE_BYTES_MAX;
-use control::state::{Applied, Command, Rejected, State};
+use control::state::State;
 use openraft::StorageHelper;
 use openraft::error::{CheckIsLeaderError, ClientWriteError, RaftError};
 use proto::v1::raft_server::RaftServer;
@@ -44,15 +44,12 @@ use self::storage::log_store::{self, LogStore};
 use self::storage::redb_file::{self, DiskError, FatalDiskError};
 use self::storage::state_machine::StateMachine;
 pub use self::types_and_encoding::Peer;
-pub(crate) use self::types_and_encoding::Proposal;
 use self::types_and_encoding::{Metrics, Raft};
 use self::vote_eligibility::VoteEligibility;
 
 /// Metadata key for the name of the coordinator that owns the state directory.
 const NAME_KEY: &str = "name";
 const LOG_FILE: &str = "log.redb";
-/// Bytes reserved for the rest of a message that carries one entry of the maximum size.
-const ENVELOPE_BYTES: usize = 64 << 10;
 
 /// Configuration of one Raft member.
 #[derive(Clone, Debug)]
@@ -116,6 +113,8 @@ struct ConsensusInner {
     role: watch::Sender<RaftRole>,
     leader_changes: AtomicU64,
     transferring: AtomicBool,
+    /// Held while a change is computed and appended, so that each builds on the previous one.
+    proposing: Mutex<()>,
     /// Index of the last entry on disk when this process started. Any entry up to it may have been
     /// acknowledged.
     last_at_start: u64,
@@ -202,6 +201,8 @@ impl Consensus {
         let library = |error: types_and_encoding::StorageError| DiskError::Io(error.to_string());
         let mut helper = StorageHelper::new(&mut stores.log, &mut stores.machine);
         let known = helper.get_initial_state().await.map_err(library)?;
+        // Fails now if stored state of an older format cannot be converted.
+        stores.machine.draft()?;
         let last = stores.log.last_log_id()?;
         let empty = last.is_none() && *known.vote_ref() == types_and_encoding::Vote::default();
         let membership = known.membership_state.effective().membership().clone();
@@ -243,6 +244,7 @@ impl Consensus {
             role: watch::Sender::new(RaftRole::default()),
             leader_changes: AtomicU64::new(0),
             transferring: AtomicBool::new(false),
+            proposing: Mutex::default(),
             last_at_start: last.map_or(0, |id| id.index),
             stop: CancellationToken::new(),
             tasks: Mutex::default(),
@@ -260,56 +262,6 @@ impl Consensus {
         RaftServer::new(service)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX)
-    }
-
-    /// Appends commands to the Raft log. Returns the result of each once the entry is committed by
-    /// a quorum and applied locally.
-    pub async fn propose(
-        &self,
-        commands: Vec<Command>,
-        at: Millis,
-    ) -> Result<Vec<Result<Applied, Rejected>>, ProposeError> {
-        self.append(Proposal {
-            at,
-            commands: Some(commands),
-            ..Proposal::default()
-        })
-        .await
-    }
-
-    pub(crate) async fn append(
-        &self,
-        entry: Proposal,
-    ) -> Result<Vec<Result<Applied, Rejected>>, ProposeError> {
-        self.check_running()?;
-        if self.inner.transferring.load(Ordering::Acquire) {
-            return Err(ProposeError::NotLeader(None));
-        }
-        let large = |command: &Command| {
-            matches!(
-                command,
-                Command::AdoptPlan { .. }
-                    | Command::StageCatalogPage { .. }
-                    | Command::StagePlanPage { .. }
-                    | Command::RecordTask { .. }
-            )
-        };
-        if entry.snapshot.is_some() || entry.commands.iter().flatten().any(large) {
-            let bytes = types_and_encoding::encoded_bytes(&entry);
-            if bytes > MESSAGE_BYTES_MAX - ENVELOPE_BYTES {
-                return Err(ProposeError::Refused(format!(
-                    "a Raft log entry of {bytes} bytes exceeds the maximum message size"
-                )));
-            }
-        }
-        let call = Box::pin(self.inner.raft.client_write(entry));
-        match tokio::time::timeout(timeouts::PROPOSE_DEADLINE, call).await {
-            Ok(done) => done
-                .map(|done| done.data)
-                .map_err(|error| self.map_write_error(error)),
-            // No quorum responded. The entry may or may not be applied later.
-            Err(_) => Err(ProposeError::NotLeader(None)),
-        }
     }
 
     /// Runs `read` on the applied state. New entries cannot be applied meanwhile, so `read` must be

@@ -6,16 +6,19 @@ use std::path::Path;
 
 use common::base::error_code::{Code, Failure};
 use control::state::State;
+use store::Replica;
 
 use super::injectable_io::IoHooks;
 use super::storage::redb_file::{DiskError, add_checksum, verify_checksum};
-use super::types_and_encoding::{decode_snapshot, encode_compressed};
 use super::{LOG_FILE, open_files};
 
-const HEADER: &[u8] = b"sterna cluster snapshot 1\n";
+/// The body states its own format. The number here makes the releases that wrote format 1 refuse the file.
+const HEADER: &[u8] = b"sterna cluster snapshot 2\n";
+const FORMAT1_HEADER: &[u8] = b"sterna cluster snapshot 1\n";
 
 pub fn encode(state: &State) -> Vec<u8> {
-    [HEADER, &add_checksum(&encode_compressed(state))].concat()
+    let snapshot = Replica::from(state.clone()).to_snapshot();
+    [HEADER, &add_checksum(&snapshot)].concat()
 }
 
 pub fn decode(file: &[u8]) -> Result<State, Failure> {
@@ -25,11 +28,11 @@ pub fn decode(file: &[u8]) -> Result<State, Failure> {
     };
     let record = file
         .strip_prefix(HEADER)
+        .or(file.strip_prefix(FORMAT1_HEADER))
         .ok_or_else(|| invalid("it is not a cluster snapshot".to_owned()))?;
     let body = verify_checksum("the file", record).map_err(|error| invalid(error.to_string()))?;
-    let mut state: State = decode_snapshot(body).map_err(|error| invalid(error.to_string()))?;
-    state.reindex();
-    Ok(state)
+    let state = Replica::from_snapshot(body).and_then(|replica| replica.state().cloned());
+    state.map_err(|error| invalid(error.to_string()))
 }
 
 /// Builds a snapshot from the state directory of a stopped coordinator. It includes the entries that are not known to
@@ -46,8 +49,8 @@ pub fn from_state_directory(dir: &Path) -> Result<Vec<u8>, Failure> {
         let first = machine
             .last_applied()
             .map_or(Bound::Unbounded, |id| Bound::Excluded(id.index));
-        machine.apply_all(log.entries_in((first, Bound::Unbounded), usize::MAX)?);
-        Ok(machine.with_state(encode))
+        machine.apply_all(log.entries_in((first, Bound::Unbounded), usize::MAX)?)?;
+        Ok(encode(&machine.draft()?.0.state))
     };
     read().map_err(|error| match error {
         DiskError::Busy => Failure::new(Code::StateDirBusy, format!("{}: {error}", dir.display()))

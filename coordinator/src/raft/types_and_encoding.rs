@@ -1,48 +1,12 @@
 //! The openraft type configuration, and the MessagePack encoding of Raft data.
 
 use std::fmt;
-use std::io::{self, BufWriter};
+use std::io;
 
-use bytes::Bytes;
-use common::access::AuditedCall;
-use common::base::id::Millis;
-use common::base::limits::MESSAGE_BYTES_MAX;
-use control::state::{Applied, Command, Rejected};
 use openraft::storage::RaftStateMachine;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-
-/// Results of applying one log entry: one for each command, in order.
-pub(crate) type CommandResults = Vec<Result<Applied, Rejected>>;
-
-/// The content of one Raft log entry: a `control::state::Entry`, and optional fields that older versions ignore.
-/// During a rolling upgrade, old followers can therefore accept the entries of a new leader.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Proposal {
-    pub at: Millis,
-    /// `None` in an entry with `extended` commands, so that an older version cannot skip them.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub commands: Option<Vec<Command>>,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub extended: Vec<Command>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub audit: Option<Box<AuditedCall>>,
-    /// A snapshot file to be restored.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub snapshot: Option<Bytes>,
-}
-
-impl Default for Proposal {
-    fn default() -> Proposal {
-        Proposal {
-            at: Millis::default(),
-            commands: Some(Vec::new()),
-            extended: Vec::new(),
-            audit: None,
-            snapshot: None,
-        }
-    }
-}
+use store::LogRecord;
 
 /// The name and address of a coordinator.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,10 +23,11 @@ impl fmt::Display for Peer {
 }
 
 openraft::declare_raft_types!(
-    /// The entry, response, node and snapshot types that openraft uses.
+    /// The entry, response, node and snapshot types that openraft uses. The response is whether the
+    /// entry took effect.
     pub(crate) TypeConfig:
-        D = Proposal,
-        R = CommandResults,
+        D = LogRecord,
+        R = bool,
         NodeId = u64,
         Node = Peer,
         SnapshotData = Vec<u8>,
@@ -105,36 +70,6 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, rmp_serde::
     rmp_serde::from_slice(bytes)
 }
 
-/// The first bytes of zstd data. No MessagePack map starts with them.
-const ZSTD_MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
-
-/// Encodes a snapshot. One that exceeds the largest plan of older versions is compressed as it is
-/// written, so that it never exists in memory at full size.
-pub(crate) fn encode_snapshot<T: Serialize>(state: &T) -> Vec<u8> {
-    if encoded_bytes(state) <= MESSAGE_BYTES_MAX {
-        return encode(state);
-    }
-    encode_compressed(state)
-}
-
-pub(crate) fn encode_compressed<T: Serialize>(state: &T) -> Vec<u8> {
-    let compress = || -> io::Result<Vec<u8>> {
-        let mut writer = BufWriter::new(zstd::Encoder::new(Vec::new(), 1)?);
-        encode_into(&mut writer, state);
-        writer.into_inner()?.finish()
-    };
-    compress().expect("compressing in memory cannot fail")
-}
-
-pub(crate) fn decode_snapshot<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
-    let state = if bytes.starts_with(&ZSTD_MAGIC) {
-        decode(&zstd::decode_all(bytes)?)
-    } else {
-        decode(bytes)
-    };
-    state.map_err(io::Error::other)
-}
-
 /// Returns the length of the output of [`encode`] without allocating it.
 pub(crate) fn encoded_bytes<T: Serialize>(value: &T) -> usize {
     struct ByteCounter(usize);
@@ -157,30 +92,3 @@ const _: fn() = || {
     fn assert_state_machine<T: RaftStateMachine<TypeConfig>>() {}
     assert_state_machine::<super::storage::state_machine::StateMachine>();
 };
-
-impl From<Command> for Proposal {
-    fn from(command: Command) -> Proposal {
-        Proposal {
-            commands: Some(vec![command]),
-            ..Proposal::default()
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_large_snapshots_are_compressed() {
-        for (bytes, is_compressed) in [(1_000, false), (MESSAGE_BYTES_MAX, true)] {
-            let state = Peer {
-                name: "x".repeat(bytes),
-                address: String::new(),
-            };
-            let snapshot = encode_snapshot(&state);
-            assert_eq!(snapshot.len() < bytes, is_compressed);
-            assert!(decode_snapshot::<Peer>(&snapshot).is_ok_and(|decoded| decoded == state));
-        }
-    }
-}

@@ -1,5 +1,4 @@
-//! Carries an inventory in a catalog and in the pages of a plan. Those are released types, so its
-//! parts travel as optional objects without statements.
+//! Carries an inventory in a catalog. Its parts travel as optional objects without statements.
 
 use super::{Inventory, Notes};
 use crate::schema::{Catalog, ObjectStage, SchemaObject};
@@ -12,16 +11,6 @@ impl Inventory {
     /// Adds the inventory to a catalog, from which the planner takes it.
     pub fn record(&self, catalog: &mut Catalog) {
         catalog.objects.extend(self.to_objects());
-    }
-
-    /// Moves the items into objects, unless they are few enough for the header of a plan.
-    pub(crate) fn take_objects(&mut self) -> Vec<SchemaObject> {
-        if self.items.len() <= PART_ITEMS_MAX {
-            return Vec::new();
-        }
-        let objects = self.to_objects();
-        self.items.clear();
-        objects
     }
 
     fn to_objects(&self) -> Vec<SchemaObject> {

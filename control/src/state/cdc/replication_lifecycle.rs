@@ -396,7 +396,7 @@ impl Job {
     /// Marks unverified tables as changed since the copy, because applications have written to them
     /// after the cutover.
     pub(crate) fn mark_changed_after_cutover(&mut self) {
-        for totals in &mut self.totals {
+        for totals in self.totals.iter_mut() {
             totals.written_since |= !totals.verified;
         }
     }

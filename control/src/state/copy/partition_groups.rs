@@ -82,7 +82,7 @@ impl Job {
     /// Dissolves the groups with a Commit decision, so that their tables can be discarded
     /// separately. A Resolve task must have ended their transactions.
     pub(super) fn dissolve_decided_groups(&mut self) {
-        for (head, member) in self.index.group_members.clone() {
+        for &(head, member) in &self.index.group_members.clone() {
             if let Some(decided) = self.committed_transaction(member) {
                 self.partitions[member.0 as usize].epoch = self.partitions[head.0 as usize].epoch;
                 let stage = PartitionStage::Committing {

@@ -6,6 +6,8 @@
 //! since a rollback takes about as long as the load. It is also split if fewer partitions are
 //! waiting than slots are free.
 
+use std::sync::Arc;
+
 use super::partition_state::PartitionSplit;
 use super::two_phase_commit::check_job_running;
 use crate::state::{Applied, EventKind, Job, Partition, PartitionStage, Phase, Rejected, State};
@@ -30,6 +32,15 @@ impl PartitionExtent {
     }
 }
 
+impl PartitionSplit {
+    /// Moves the buckets that the partition gives up to a new partition at the end of `layout`.
+    pub(crate) fn apply(&self, layout: &mut Vec<(TableNo, u32, Vec<u32>)>) {
+        let (table, class, buckets) = &mut layout[self.partition.0 as usize];
+        let rest = (*table, *class, buckets.split_off(self.kept as usize));
+        layout.push(rest);
+    }
+}
+
 impl State {
     pub(crate) fn split_partition(
         &mut self,
@@ -43,20 +54,20 @@ impl State {
             .partition(no)
             .ok_or_else(|| Rejected::UnknownUnit(no.to_string()))?;
         let untouched = partition.epoch == Epoch(0) && partition.stage == PartitionStage::Waiting;
-        let (table, class, buckets) = &mut job.index.layout[no.0 as usize];
+        let (table, _, buckets) = &job.index.layout[no.0 as usize];
         if !untouched || kept == 0 || kept as usize >= buckets.len() {
             return Err(Rejected::WrongState(format!(
                 "partition {no} cannot be split after {kept} buckets"
             )));
         }
-        let rest = (*table, *class, buckets.split_off(kept as usize));
         let new = PartitionNo(job.partitions.len() as u32);
-        job.totals[rest.0.0 as usize].partitions += 1;
-        job.index.layout.push(rest);
-        job.cuts.push(PartitionSplit {
+        job.totals[table.0 as usize].partitions += 1;
+        let cut = PartitionSplit {
             partition: no,
             kept,
-        });
+        };
+        cut.apply(Arc::make_mut(&mut job.index.layout));
+        job.cuts.push(cut);
         job.partitions.push(Partition::default());
         job.set_partition_stage(new, PartitionStage::Waiting, Millis(0));
         self.log(Some(id), EventKind::Cut { partition: no, new });
@@ -73,9 +84,7 @@ impl Job {
             _ => Vec::new(),
         };
         for cut in &self.cuts {
-            let (table, class, buckets) = &mut layout[cut.partition.0 as usize];
-            let rest = (*table, *class, buckets.split_off(cut.kept as usize));
-            layout.push(rest);
+            cut.apply(&mut layout);
         }
         layout
     }

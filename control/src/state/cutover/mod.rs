@@ -298,7 +298,7 @@ impl State {
         job.complete = true;
         // The target lacks the source's later writes, whatever the last switch has verified.
         if has_stopped && job.authority.is_source() {
-            for totals in &mut job.totals {
+            for totals in job.totals.iter_mut() {
                 totals.verified = false;
             }
         }

@@ -234,7 +234,7 @@ impl Job {
     }
 
     fn reset_object_tasks(&mut self) {
-        for task in &mut self.tasks {
+        for task in self.tasks.iter_mut() {
             if task.kind.makes_objects() && task.stage == TaskStage::Done {
                 task.stage = TaskStage::Dropped;
             }

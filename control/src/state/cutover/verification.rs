@@ -380,10 +380,11 @@ mod tests {
         };
         let verification = job(JobPurpose::Verify(options), Phase::Completed, Millis(1_000));
         let mut state = State {
-            jobs: [(JobId(1), main), (JobId(2), verification)].into(),
             now: Millis(61_000),
             ..State::default()
         };
+        state.jobs.insert(JobId(1), main);
+        state.jobs.insert(JobId(2), verification);
         let hello = WorkerHello {
             name: "w1".to_owned(),
             incarnation: 1,

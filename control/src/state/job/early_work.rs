@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::record::{SharedMap, record_fields};
 use crate::state::{Job, Phase, State, TaskStage};
 use common::base::error_code::{Code, ErrorClass, Failure};
 use common::base::id::TableNo;
@@ -34,13 +35,18 @@ pub(crate) struct EarlyWork {
     /// The tables whose read-back has started, and whether it has matched the copy.
     read_backs: BTreeMap<TableNo, bool>,
     /// The target's horizon from before each table's read-back; see [`changed_rows`].
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    horizons: BTreeMap<TableNo, WriteCounters>,
+    #[serde(skip_serializing_if = "SharedMap::is_empty")]
+    horizons: SharedMap<TableNo, WriteCounters>,
     /// Whether the job was resumed after its replay had started, which may have altered any table.
     replay_started: bool,
     /// Whether the Indexing phase has added its [`TaskKind::Analyze`] tasks.
     statistics_added: bool,
 }
+
+record_fields!(EarlyWork {
+    whole: analyzed, replay_started, statistics_added;
+    nested: index_builds, read_backs, horizons;
+});
 
 impl EarlyWork {
     pub(crate) fn is_unused(&self) -> bool {
@@ -50,7 +56,7 @@ impl EarlyWork {
     /// Discards the read-backs, because the target may be modified while a job is interrupted.
     pub(crate) fn forget_read_backs(&mut self) {
         self.read_backs.clear();
-        self.horizons.clear();
+        self.horizons = SharedMap::default();
     }
 
     /// Discards the results for a table whose rows are copied again.
@@ -291,9 +297,11 @@ impl Job {
             WriteDetectionResult::Unknown => horizon.is_some(),
         };
         if is_useful {
-            self.early
-                .horizons
-                .extend(horizon.map(|it| (table, WriteCounters(it.clone()))));
+            if let Some(horizon) = horizon {
+                self.early
+                    .horizons
+                    .insert(table, WriteCounters(horizon.clone()));
+            }
             self.add_early_read_back(table);
         }
         true

@@ -164,7 +164,7 @@ impl State {
         job.record_reload_event(ReloadEvent::Resumed);
         job.reloads_failed = 0;
         job.ended_at = None;
-        for partition in &mut job.partitions {
+        for partition in job.partitions.iter_mut() {
             partition.attempts = 0;
         }
         self.restart_phase(id, phase);

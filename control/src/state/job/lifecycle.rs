@@ -2,6 +2,7 @@
 //! last one finishes, the job advances. Also handles job submission, pausing, and task assignment
 //! and completion.
 
+use std::iter::repeat_n;
 use std::sync::Arc;
 
 use crate::state::copy::two_phase_commit::check_job_running;
@@ -240,13 +241,13 @@ impl State {
         check_job_running(job, Phase::Planning)?;
         let tables = plan.tables.len();
         job.plan = Some(Arc::new(plan));
-        job.totals = vec![TableTotals::default(); tables];
+        job.totals = repeat_n(TableTotals::default(), tables).collect();
         if !job.spec.purpose.is_migration() {
             self.begin_range_job(id);
             return Ok(Applied::Done);
         }
         let layout = job.partition_layout();
-        job.partitions = vec![Partition::default(); layout.len()];
+        job.partitions = repeat_n(Partition::default(), layout.len()).collect();
         for (table, _, _) in &layout {
             job.totals[table.0 as usize].partitions += 1;
         }

@@ -24,18 +24,20 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use rpds::RedBlackTreeSetSync;
 use serde::{Deserialize, Serialize};
 
 use self::change_address::ChangedHosts;
 use self::early_work::EarlyWork;
 use self::rewrite_plan::RewritePlan;
-use self::task_state::{OpenTasks, set_membership};
+use self::task_state::{OpenTasks, set_membership, set_shared_membership};
 use super::cdc::recovery_state::{Resync, SourceFailover, SyncQueue};
 use super::copy::partition_state::PartitionSplit;
 use super::copy::snapshot_state::SnapshotState;
 use super::table::alterations::Alterations;
 use super::table::record::TableRecords;
 use super::{CutoverAttempt, Ending, Intent, Partition, PartitionStage, Phase, Task};
+use crate::record::{SharedMap, SharedVec, record_fields};
 use common::base::error_code::{Code, Failure};
 use common::base::id::{JobId, JobUid, Millis, PartitionNo, TableNo, TaskNo, WorkerId};
 use common::cdc::{Checkpoint, StartPosition, UnreplicatedTables};
@@ -131,7 +133,6 @@ pub struct Job {
     /// The inspected catalog, kept only until planning ends. Of a large catalog, this is only the
     /// header; the state holds its pages separately.
     pub catalog: Option<Box<Catalog>>,
-    #[serde(with = "shared")]
     pub plan: Option<Arc<Plan>>,
     pub mark: Option<WriteCounters>,
     pub source_proof: CopyConsistency,
@@ -195,10 +196,10 @@ pub struct Job {
     /// Whether the CDC task must write a checkpoint as soon as it is idle.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) closely: bool,
-    pub totals: Vec<TableTotals>,
+    pub totals: SharedVec<TableTotals>,
     /// The result for each table of a verification or repair job.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub verdicts: Vec<TableVerdict>,
+    #[serde(default, skip_serializing_if = "SharedVec::is_empty")]
+    pub verdicts: SharedVec<TableVerdict>,
     /// The tables that workers have split for comparison, by the number of their first range.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) comparison_splits: BTreeMap<u32, (TableNo, common::schema::KeySample)>,
@@ -211,8 +212,8 @@ pub struct Job {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) replay_worker: Option<(WorkerId, bool)>,
     /// The key ranges with differences, by range number.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub differing: BTreeMap<u32, DifferingRange>,
+    #[serde(default, skip_serializing_if = "SharedMap::is_empty")]
+    pub differing: SharedMap<u32, DifferingRange>,
     /// Schema changes made on the source since planning that the target lacks.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub changed: Vec<SchemaDifference>,
@@ -254,18 +255,24 @@ pub struct Job {
     pub(crate) restored: Option<RestoreStage>,
     #[serde(default, skip_serializing_if = "CutoverEvidence::is_empty")]
     pub(crate) cutover_evidence: CutoverEvidence,
-    pub(crate) partitions: Vec<Partition>,
-    pub(crate) tasks: Vec<Task>,
+    pub(crate) partitions: SharedVec<Partition>,
+    pub(crate) tasks: SharedVec<Task>,
     #[serde(skip)]
     pub(crate) index: JobIndex,
 }
 
 /// The digests of each table's NULL counts, as the source counted them and as they were read back.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
 pub(crate) struct NullDigests {
     pub source: BTreeMap<TableNo, Digest>,
     pub target: BTreeMap<TableNo, Digest>,
 }
+
+record_fields!(NullDigests {
+    whole: ;
+    nested: source, target;
+});
 
 impl NullDigests {
     fn is_empty(&self) -> bool {
@@ -286,16 +293,16 @@ pub(crate) struct Membership {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct JobIndex {
     /// The table, class and buckets of each partition.
-    pub layout: Vec<(TableNo, u32, Vec<u32>)>,
+    pub layout: Arc<Vec<(TableNo, u32, Vec<u32>)>>,
     /// The scheduling rank of each table, largest first. This leaves small work for the end, and
     /// builds the largest table's key while others are copied.
-    pub table_ranks: Vec<u32>,
+    pub table_ranks: Arc<[u32]>,
     /// Waiting partitions and committing ones without an owner, ordered by earliest start time and
     /// then by table rank.
-    pub waiting: BTreeSet<(Millis, u32, PartitionNo)>,
+    pub waiting: RedBlackTreeSetSync<(Millis, u32, PartitionNo)>,
     pub prepared: BTreeSet<PartitionNo>,
     /// The (head, member) pairs of all groups that are not committed.
-    pub group_members: BTreeSet<(PartitionNo, PartitionNo)>,
+    pub group_members: RedBlackTreeSetSync<(PartitionNo, PartitionNo)>,
     pub tasks: OpenTasks,
     /// Number of row differences stored across all ranges.
     pub stored_differences: usize,
@@ -324,10 +331,10 @@ impl JobIndex {
             PartitionStage::Waiting | PartitionStage::Committing { worker: None, .. } => {
                 let table = self.layout.get(no.0 as usize).map(|(table, _, _)| *table);
                 let key = (partition.not_before, self.rank_of(table), no);
-                set_membership(&mut self.waiting, key, add);
+                set_shared_membership(&mut self.waiting, key, add);
             }
             PartitionStage::Grouped { head, .. } => {
-                set_membership(&mut self.group_members, (*head, no), add)
+                set_shared_membership(&mut self.group_members, (*head, no), add)
             }
             PartitionStage::Prepared { .. } => set_membership(&mut self.prepared, no, add),
             PartitionStage::Committed { .. } => {
@@ -430,13 +437,13 @@ impl Job {
             left: Vec::new(),
             waits: false,
             closely: false,
-            totals: Vec::new(),
-            verdicts: Vec::new(),
+            totals: SharedVec::default(),
+            verdicts: SharedVec::default(),
             comparison_splits: BTreeMap::new(),
             nulls: NullDigests::default(),
             unconfirmed: BTreeSet::new(),
             replay_worker: None,
-            differing: BTreeMap::new(),
+            differing: SharedMap::default(),
             changed: Vec::new(),
             noted: BTreeMap::new(),
             servers: None,
@@ -451,8 +458,8 @@ impl Job {
             cuts: Vec::new(),
             restored: None,
             cutover_evidence: CutoverEvidence::default(),
-            partitions: Vec::new(),
-            tasks: Vec::new(),
+            partitions: SharedVec::default(),
+            tasks: SharedVec::default(),
             index: JobIndex::default(),
         }
     }
@@ -467,7 +474,7 @@ impl Job {
         self.partitions.get(no.0 as usize)
     }
 
-    pub fn partitions(&self) -> &[Partition] {
+    pub fn partitions(&self) -> &SharedVec<Partition> {
         &self.partitions
     }
 
@@ -476,7 +483,7 @@ impl Job {
     }
 
     pub fn tasks(&self) -> impl Iterator<Item = (TaskNo, &Task)> {
-        (0u32..).map(TaskNo).zip(&self.tasks)
+        (0u32..).map(TaskNo).zip(self.tasks.iter())
     }
 
     pub fn committed(&self) -> u32 {
@@ -583,36 +590,25 @@ impl Job {
     /// Rebuilds the in-memory indexes.
     pub(crate) fn reindex(&mut self) {
         let mut index = JobIndex {
-            layout: self.partition_layout(),
-            table_ranks: self.rank_tables(),
+            layout: self.partition_layout().into(),
+            table_ranks: self.rank_tables().into(),
             ..JobIndex::default()
         };
-        for (no, partition) in (0u32..).map(PartitionNo).zip(&self.partitions) {
+        for (no, partition) in (0u32..).map(PartitionNo).zip(self.partitions.iter()) {
             index.update_partition(no, partition, true);
         }
         for (no, task) in self.tasks() {
             index.update_task(no, task, true);
         }
-        index.stored_differences = { self.differing.values() }
-            .map(|range| range.listed.len())
-            .sum();
+        index.stored_differences = self.count_stored_differences();
         self.index = index;
     }
-}
 
-mod shared {
-    use std::sync::Arc;
-
-    use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
-    use common::plan::Plan;
-
-    pub fn serialize<S: Serializer>(plan: &Option<Arc<Plan>>, s: S) -> Result<S::Ok, S::Error> {
-        plan.as_deref().serialize(s)
-    }
-
-    pub fn deserialize<'de, D: Deserializer<'de>>(d: D) -> Result<Option<Arc<Plan>>, D::Error> {
-        Ok(Option::<Plan>::deserialize(d)?.map(Arc::new))
+    pub(super) fn count_stored_differences(&self) -> usize {
+        self.differing
+            .values()
+            .map(|range| range.listed.len())
+            .sum()
     }
 }
 

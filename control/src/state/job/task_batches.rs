@@ -22,7 +22,7 @@ impl Job {
     pub(crate) fn batched<T>(&mut self, add_tasks: impl FnOnce(&mut Job) -> T) -> T {
         let first = self.tasks.len();
         let result = add_tasks(self);
-        let added = self.tasks[first..].iter();
+        let added = self.tasks.range(first..self.tasks.len());
         let small = added.filter(|task| self.can_batch(&task.kind)).count();
         if self.overlaps_phases() && small >= BATCH_TABLES_MIN {
             self.merge_tasks_from(first);
@@ -35,7 +35,9 @@ impl Job {
             self.set_task_stage(TaskNo(no as u32), TaskStage::Dropped);
         }
         let mut by_name: BTreeMap<&str, Vec<TaskKind>> = BTreeMap::new();
-        for task in self.tasks.split_off(first) {
+        let added = Vec::from_iter(self.tasks.range(first..self.tasks.len()).cloned());
+        self.tasks.truncate(first);
+        for task in added {
             if self.can_batch(&task.kind) {
                 by_name.entry(task.kind.name()).or_default().push(task.kind);
             } else {

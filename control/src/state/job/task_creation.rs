@@ -84,7 +84,7 @@ impl Job {
         }
         for part in parts {
             let these = part.first.0 as usize..part.end.0 as usize;
-            let digests = self.partitions[these].iter();
+            let digests = self.partitions.range(these);
             let expected =
                 digests.fold(Digest::default(), |sum, partition| sum + partition.digest());
             self.add_task(verify(expected, Some(part), None));
@@ -286,7 +286,7 @@ impl Job {
 
     /// Drops all tasks except finished range tasks, whose results stay valid.
     pub(crate) fn drop_tasks(&mut self) {
-        for task in &mut self.tasks {
+        for task in self.tasks.iter_mut() {
             if task.stage != TaskStage::Done || task.kind.first_member().range().is_none() {
                 task.stage = TaskStage::Dropped;
             }

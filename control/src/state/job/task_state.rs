@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
+use rpds::RedBlackTreeSetSync;
 use serde::{Deserialize, Serialize};
 
 use common::base::error_code::Failure;
@@ -58,9 +59,9 @@ struct TaskDemand {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct OpenTasks {
     /// Waiting tasks, ordered by table rank so that those of the largest tables come first.
-    pub waiting: BTreeSet<QueuePosition>,
+    pub waiting: RedBlackTreeSetSync<QueuePosition>,
     /// The same tasks, in one queue per demand.
-    by_demand: BTreeMap<TaskDemand, BTreeSet<QueuePosition>>,
+    by_demand: BTreeMap<TaskDemand, RedBlackTreeSetSync<QueuePosition>>,
     pub by_worker: BTreeMap<WorkerId, BTreeSet<TaskNo>>,
 }
 
@@ -70,14 +71,14 @@ impl OpenTasks {
     pub(crate) fn update(&mut self, no: TaskNo, task: &Task, rank: u32, add: bool) {
         match task.stage {
             TaskStage::Waiting { .. } => {
-                set_membership(&mut self.waiting, (rank, no), add);
+                set_shared_membership(&mut self.waiting, (rank, no), add);
                 let demand = TaskDemand {
                     class: throttle_class(&task.kind),
                     connections: task.kind.connections(),
                     is_reading: task.kind.is_reading(),
                     reads_snapshot: task.kind.reads_snapshot(),
                 };
-                set_membership(self.by_demand.entry(demand).or_default(), (rank, no), add);
+                set_shared_membership(self.by_demand.entry(demand).or_default(), (rank, no), add);
                 self.by_demand.retain(|_, queue| !queue.is_empty());
             }
             TaskStage::Leased { worker } => {
@@ -119,6 +120,15 @@ pub(super) fn set_membership<T: Ord>(set: &mut BTreeSet<T>, one: T, add: bool) {
         set.insert(one);
     } else {
         set.remove(&one);
+    }
+}
+
+/// The same for a set that is too large to copy with every change of its job.
+pub(super) fn set_shared_membership<T: Ord>(set: &mut RedBlackTreeSetSync<T>, one: T, add: bool) {
+    if add {
+        set.insert_mut(one);
+    } else {
+        set.remove_mut(&one);
     }
 }
 

@@ -75,7 +75,7 @@ impl Job {
         self.comparison_splits.clear();
         self.unconfirmed.clear();
         self.replay_worker = self.replay_worker.map(|(worker, _)| (worker, false));
-        for totals in &mut self.totals {
+        for totals in self.totals.iter_mut() {
             totals.verified = false;
             totals.written_since = false;
             totals.rows_compared = 0;

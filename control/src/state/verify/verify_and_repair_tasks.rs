@@ -24,12 +24,12 @@ impl State {
             .jobs
             .get_mut(&id)
             .expect("the caller checked that the job exists");
-        job.partitions.clear();
+        job.partitions.truncate(0);
         job.comparison_splits.clear();
         job.catalog = None;
         job.reindex();
         let tables = job.totals.len();
-        job.verdicts = vec![TableVerdict::default(); tables];
+        job.verdicts = std::iter::repeat_n(TableVerdict::default(), tables).collect();
         for range in job.ranges() {
             if let Some(table) = job.table_of_range(range) {
                 job.verdicts[table.0 as usize].ranges += 1;
@@ -268,9 +268,10 @@ impl Job {
             counts: found.counts,
             listed,
         };
-        if let Some(before) = self.differing.insert(range, differing) {
+        if let Some(before) = self.differing.get(&range) {
             self.index.stored_differences -= before.listed.len();
         }
+        self.differing.insert(range, differing);
     }
 
     pub(crate) fn count_repaired_rows(&mut self, table: TableNo, rows: RewrittenRows) {

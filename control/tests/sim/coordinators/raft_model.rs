@@ -8,6 +8,7 @@ use common::base::id::{Millis, WorkerId};
 use common::base::limits::Limits;
 use common::protocol::lease::Lease;
 use common::protocol::messages::WorkerReport;
+use control::record::Change;
 use control::scheduling::cluster_observations::ClusterView;
 use control::scheduling::failure_detector::FailureDetector;
 use control::state::{Command, Entry, State};
@@ -149,7 +150,7 @@ pub struct ModelCluster {
     pub blocked_links: BTreeSet<(usize, usize)>,
     /// The state that results from applying the Raft log.
     pub state: State,
-    pub log: Vec<(Millis, Vec<Command>)>,
+    pub log: Vec<Change>,
     pub term: u64,
     pub leader: Option<usize>,
     elect_at: Option<u64>,
@@ -227,12 +228,13 @@ impl ModelCluster {
     /// Appends an entry, applies it on all nodes at once and returns any invariant violations.
     /// Follower lag is not externally observable.
     pub fn append(&mut self, entry: Entry) -> Vec<String> {
-        let Entry { mut at, commands } = entry;
-        self.log.push((at, commands.clone()));
-        if self.bugs.has(Bug::ClockInApply) {
-            at.0 += 1;
+        let (before, at) = (self.state.clone(), entry.at);
+        self.state.apply_entry(entry);
+        self.log.push(self.state.change_since(&before));
+        if self.bugs.has(Bug::UnloggedChange) {
+            let (at, commands) = (Millis(at.0 + 1), Vec::new());
+            self.state.apply_entry(Entry { at, commands });
         }
-        self.state.apply_entry(Entry { at, commands });
         let broken = self.state.check();
         broken
             .iter()

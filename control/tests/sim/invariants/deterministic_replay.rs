@@ -6,11 +6,8 @@ use crate::event_loop::Simulation;
 
 pub fn check(world: &Simulation) -> Option<String> {
     let mut state = State::default();
-    for (at, commands) in &world.cluster.log {
-        state.apply_entry(control::state::Entry {
-            at: *at,
-            commands: commands.clone(),
-        });
+    for change in &world.cluster.log {
+        state.apply_change(change.clone()).expect("the change fits");
     }
     (state != world.cluster.state)
         .then(|| "replay: replaying the Raft log produces a different state".to_owned())

@@ -30,7 +30,7 @@ use crate::raft::types_and_encoding::{
 };
 
 const LOG: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
-const META: TableDefinition<&str, &[u8]> = TableDefinition::new("meta");
+pub(super) const META: TableDefinition<&str, &[u8]> = TableDefinition::new("metadata");
 pub(crate) const VOTE_KEY: &str = "vote";
 const COMMITTED_KEY: &str = "committed";
 const PURGED_KEY: &str = "purged";
@@ -74,7 +74,7 @@ impl LogStore {
     ) -> Result<LogStore, DiskError> {
         let disk = RedbFile::open(path, CACHE_BYTES, fatal_error, io_hooks)?;
         let entries = disk.write(|transaction| {
-            transaction.open_table(META)?;
+            super::format_marker::claim(transaction)?;
             Ok(transaction.open_table(LOG)?.len()?)
         })?;
         let store = LogStore {
@@ -282,7 +282,11 @@ impl LogStore {
     }
 }
 
-fn put_meta(transaction: &WriteTransaction, key: &str, body: &[u8]) -> Result<(), DiskError> {
+pub(super) fn put_meta(
+    transaction: &WriteTransaction,
+    key: &str,
+    body: &[u8],
+) -> Result<(), DiskError> {
     transaction
         .open_table(META)?
         .insert(key, add_checksum(body).as_slice())?;

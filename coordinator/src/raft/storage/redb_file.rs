@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use common::base::fault_injection::Fault;
 use redb::{Database, Durability, ReadTransaction, ReadableDatabase, WriteTransaction};
+use store::StoreError;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::raft::injectable_io::IoHooks;
@@ -30,9 +31,22 @@ pub(crate) enum DiskError {
     #[error("the state directory belongs to coordinator {0}")]
     WrongOwner(String),
     #[error("{0}")]
+    NewerFormat(StoreError),
+    #[error("{0}")]
     Io(String),
     #[error("the state file is closed")]
     Closed,
+}
+
+impl From<StoreError> for DiskError {
+    fn from(error: StoreError) -> Self {
+        match error {
+            StoreError::NewerFormat(_) => DiskError::NewerFormat(error),
+            StoreError::Invalid(what) => {
+                DiskError::Damaged(format!("cannot decode the cluster state: {what}"))
+            }
+        }
+    }
 }
 
 impl From<redb::Error> for DiskError {

@@ -6,25 +6,24 @@
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
 
 use common::base::fault_injection::Fault;
 use common::base::limits::SNAPSHOT_CHUNK_BYTES;
-use control::state::{Entry, Rejected, State};
+use control::state::State;
 use openraft::storage::RaftStateMachine;
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use redb::{ReadableTable, TableDefinition};
 use serde::{Deserialize, Serialize};
+use store::{Draft, PreparedChange, Replica};
 use tokio::sync::watch;
 
 use super::redb_file::{
     DiskError, FatalDiskError, RedbFile, add_checksum, run_blocking, verify_checksum,
 };
 use crate::raft::injectable_io::IoHooks;
-use crate::raft::snapshot_file;
 use crate::raft::types_and_encoding::{
-    CommandResults, LogEntry, LogId, Proposal, Result, Snapshot, SnapshotMeta, StoredMembership,
-    TypeConfig, decode, decode_snapshot, encode, encode_snapshot,
+    LogEntry, LogId, Result, Snapshot, SnapshotMeta, StoredMembership, TypeConfig, decode, encode,
 };
 
 /// The snapshot table. Row 0 is the header, and the other rows are chunks of the serialized state.
@@ -40,7 +39,9 @@ struct SnapshotHeader {
 /// The replicated state, with the last applied entry and the current membership.
 #[derive(Default)]
 struct AppliedState {
-    state: State,
+    replica: Replica,
+    /// The change that this member is appending as the leader.
+    own_change: Weak<PreparedChange>,
     last_applied: Option<LogId>,
     membership: StoredMembership,
 }
@@ -58,6 +59,7 @@ struct StateMachineInner {
     /// Index of the last entry that the snapshot on disk covers.
     snapshot_index: watch::Sender<u64>,
     disk: RedbFile,
+    fatal_error: FatalDiskError,
     snapshot_bytes: AtomicU64,
 }
 
@@ -69,7 +71,7 @@ impl StateMachine {
         fatal_error: FatalDiskError,
         io_hooks: &IoHooks,
     ) -> Result<StateMachine, DiskError> {
-        let disk = RedbFile::open(path, CACHE_BYTES, fatal_error, io_hooks)?;
+        let disk = RedbFile::open(path, CACHE_BYTES, fatal_error.clone(), io_hooks)?;
         disk.write(|transaction| {
             transaction.open_table(SNAPSHOT)?;
             Ok(())
@@ -80,6 +82,7 @@ impl StateMachine {
                 applied: watch::Sender::new(0),
                 snapshot_index: watch::Sender::new(0),
                 disk,
+                fatal_error,
                 snapshot_bytes: AtomicU64::new(0),
             }),
         };
@@ -89,7 +92,8 @@ impl StateMachine {
                 .snapshot_bytes
                 .store(data.len() as u64, Ordering::Relaxed);
             machine.advance_snapshot_index(&meta);
-            let state = decode_state(&data).map_err(|error| error.in_file(path))?;
+            let state = Replica::from_snapshot(&data)
+                .map_err(|error| DiskError::from(error).in_file(path))?;
             machine.replace_state(&meta, state);
         }
         Ok(machine)
@@ -107,36 +111,98 @@ impl StateMachine {
         self.shared.applied.subscribe()
     }
 
+    fn read(&self) -> RwLockReadGuard<'_, AppliedState> {
+        self.shared
+            .current
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn write(&self) -> RwLockWriteGuard<'_, AppliedState> {
+        self.shared
+            .current
+            .write()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Stops the coordinator, because its stored state cannot be read.
+    fn fail(&self, error: store::StoreError) -> DiskError {
+        let error = DiskError::from(error);
+        self.shared.fatal_error.set(&error);
+        error
+    }
+
     /// Returns the last applied index and a digest of the state. Members at the same index have the
     /// same digest.
     pub(crate) fn digest(&self) -> (u64, u64) {
-        let image = self
-            .shared
-            .current
-            .read()
-            .unwrap_or_else(PoisonError::into_inner);
+        let image = self.read();
         let index = image.last_applied.map_or(0, |id| id.index);
-        (index, xxhash_rust::xxh3::xxh3_64(&encode(&image.state)))
+        (
+            index,
+            xxhash_rust::xxh3::xxh3_64(&image.replica.to_snapshot()),
+        )
     }
 
+    /// Runs `read` on the applied state. If that is unreadable, the coordinator stops, and readers see
+    /// an empty state meanwhile.
     pub(crate) fn with_state<T>(&self, read: impl FnOnce(&State) -> T) -> T {
-        let image = self
-            .shared
-            .current
+        match self
             .read()
-            .unwrap_or_else(PoisonError::into_inner);
-        read(&image.state)
+            .replica
+            .state()
+            .map_err(|error| self.fail(error))
+        {
+            Ok(state) => read(state),
+            Err(_) => read(&State::default()),
+        }
+    }
+
+    /// Returns a working copy of the state, and the index of the last entry that it includes.
+    pub(crate) fn draft(&self) -> Result<(Draft, u64), DiskError> {
+        let image = self.read();
+        let draft = image.replica.draft().map_err(|error| self.fail(error))?;
+        Ok((draft, image.last_applied.map_or(0, |id| id.index)))
+    }
+
+    /// Announces the change that this member appends next, so that it need not be decoded.
+    pub(crate) fn expect(&self, change: &Arc<PreparedChange>) {
+        self.write().own_change = Arc::downgrade(change);
+    }
+
+    /// Applies entries, and returns whether each took effect.
+    pub(crate) fn apply_all(&self, entries: Vec<LogEntry>) -> Result<Vec<bool>, DiskError> {
+        let mut image = self.write();
+        let own_change = image.own_change.upgrade();
+        let mut answers = Vec::with_capacity(entries.len());
+        for entry in entries {
+            image.last_applied = Some(entry.log_id);
+            answers.push(match entry.payload {
+                EntryPayload::Blank => true,
+                EntryPayload::Normal(record) => {
+                    let applied =
+                        image
+                            .replica
+                            .apply(entry.log_id.index, record, own_change.as_deref());
+                    applied.map_err(|error| self.fail(error))?
+                }
+                EntryPayload::Membership(membership) => {
+                    image.membership = StoredMembership::new(Some(entry.log_id), membership);
+                    true
+                }
+            });
+        }
+        let last_applied = image.last_applied;
+        drop(image);
+        self.publish_applied(last_applied);
+        Ok(answers)
     }
 
     /// Replaces the applied state with the contents of a snapshot.
-    fn replace_state(&self, meta: &SnapshotMeta, state: State) {
-        let mut image = self
-            .shared
-            .current
-            .write()
-            .unwrap_or_else(PoisonError::into_inner);
+    fn replace_state(&self, meta: &SnapshotMeta, replica: Replica) {
+        let mut image = self.write();
         *image = AppliedState {
-            state,
+            replica,
+            own_change: Weak::new(),
             last_applied: meta.last_log_id,
             membership: meta.last_membership.clone(),
         };
@@ -146,11 +212,7 @@ impl StateMachine {
 
     /// Returns the ID of the last entry that the in-memory state includes.
     pub(crate) fn last_applied(&self) -> Option<LogId> {
-        let image = self
-            .shared
-            .current
-            .read()
-            .unwrap_or_else(PoisonError::into_inner);
+        let image = self.read();
         image.last_applied
     }
 
@@ -173,42 +235,14 @@ impl StateMachine {
         }
     }
 
-    pub(crate) fn apply_all(&self, entries: Vec<LogEntry>) -> Vec<CommandResults> {
-        let mut image = self
-            .shared
-            .current
-            .write()
-            .unwrap_or_else(PoisonError::into_inner);
-        let mut answers = Vec::with_capacity(entries.len());
-        for entry in entries {
-            image.last_applied = Some(entry.log_id);
-            answers.push(match entry.payload {
-                EntryPayload::Blank => Vec::new(),
-                EntryPayload::Normal(entry) => apply_proposal(&mut image.state, entry),
-                EntryPayload::Membership(membership) => {
-                    image.membership = StoredMembership::new(Some(entry.log_id), membership);
-                    Vec::new()
-                }
-            });
-        }
-        let last_applied = image.last_applied;
-        drop(image);
-        self.publish_applied(last_applied);
-        answers
-    }
-
     /// Serializes the applied state and saves it as a snapshot. It serializes a clone, which
     /// shares the plans, so that entries can be applied meanwhile.
     fn take_snapshot(&self) -> Result<(SnapshotMeta, Vec<u8>), DiskError> {
-        let image = self
-            .shared
-            .current
-            .read()
-            .unwrap_or_else(PoisonError::into_inner);
-        let state = image.state.clone();
+        let image = self.read();
+        let state = image.replica.clone();
         let (last_log_id, last_membership) = (image.last_applied, image.membership.clone());
         drop(image);
-        let data = encode_snapshot(&state);
+        let data = state.to_snapshot();
         drop(state);
         let index = last_log_id.map_or(0, |id| id.index);
         let meta = SnapshotMeta {
@@ -269,31 +303,6 @@ impl StateMachine {
     }
 }
 
-fn apply_proposal(state: &mut State, proposal: Proposal) -> CommandResults {
-    let Proposal {
-        at,
-        commands,
-        extended,
-        audit,
-        snapshot,
-    } = proposal;
-    if let Some(call) = audit {
-        state.record_call(at, *call);
-        return Vec::new();
-    }
-    if let Some(file) = snapshot {
-        let saved = snapshot_file::decode(&file).map_err(Rejected::Refused);
-        return vec![saved.and_then(|saved| state.restore(saved, at))];
-    }
-    match commands {
-        Some(commands) => state.apply_entry(Entry { at, commands }),
-        None => state.apply_entry(Entry {
-            at,
-            commands: extended,
-        }),
-    }
-}
-
 fn read_header(record: &[u8]) -> Result<SnapshotHeader, DiskError> {
     let body = verify_checksum("the Raft snapshot header", record)?;
     decode(body).map_err(|error| {
@@ -301,26 +310,15 @@ fn read_header(record: &[u8]) -> Result<SnapshotHeader, DiskError> {
     })
 }
 
-fn decode_state(data: &[u8]) -> Result<State, DiskError> {
-    let mut state: State = decode_snapshot(data)
-        .map_err(|error| DiskError::Damaged(format!("cannot decode the Raft snapshot: {error}")))?;
-    state.reindex();
-    Ok(state)
-}
-
 impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotBuilder = StateMachine;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership)> {
-        let image = self
-            .shared
-            .current
-            .read()
-            .unwrap_or_else(PoisonError::into_inner);
+        let image = self.read();
         Ok((image.last_applied, image.membership.clone()))
     }
 
-    async fn apply<I>(&mut self, entries: I) -> Result<Vec<CommandResults>>
+    async fn apply<I>(&mut self, entries: I) -> Result<Vec<bool>>
     where
         I: IntoIterator<Item = LogEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
@@ -328,7 +326,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let (machine, entries): (_, Vec<_>) = (self.clone(), entries.into_iter().collect());
         let applied = async {
             self.disk().inject_fault(Fault::RaftBeforeApply).await?;
-            run_blocking(move || Ok(machine.apply_all(entries))).await
+            run_blocking(move || machine.apply_all(entries)).await
         };
         applied
             .await
@@ -348,7 +346,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let installed = async {
             self.disk().inject_fault(Fault::RaftBeforeInstall).await?;
             let installed = run_blocking(move || {
-                let state = decode_state(&data)?;
+                let state = Replica::from_snapshot(&data)?;
                 machine.save(&meta, &data)?;
                 machine.replace_state(&meta, state);
                 Ok(())
@@ -401,6 +399,7 @@ mod tests {
         test_support::golden::GoldenFiles::default()
             .message_pack::<SnapshotHeader>("raft/snapshot_header")
             .message_pack::<LogEntry>("raft/log_entry")
+            .message_pack::<control::record::Change>("raft/change")
             .message_pack::<Vote>("raft/vote")
             .verify();
     }

@@ -236,7 +236,7 @@ impl Job {
         tables.sort_unstable();
         let (mut bytes, mut ranges) = (0, 0);
         for (size, table) in tables {
-            let layout = (0u32..).map(PartitionNo).zip(&self.index.layout);
+            let layout = (0u32..).map(PartitionNo).zip(self.index.layout.iter());
             let own = layout.filter(|(_, (no, ..))| *no == table);
             let specs = Vec::from_iter(own.filter_map(|(no, _)| self.partition_spec(no)));
             bytes = size.saturating_add(bytes);

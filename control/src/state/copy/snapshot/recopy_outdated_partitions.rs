@@ -132,7 +132,7 @@ impl Job {
     /// Returns the copied partitions of the tables that are read in the snapshot.
     fn copied_by_table(&self) -> BTreeMap<TableNo, Vec<(PartitionNo, Epoch)>> {
         let mut tables: BTreeMap<TableNo, Vec<_>> = BTreeMap::new();
-        for (no, (table, ..)) in (0u32..).map(PartitionNo).zip(&self.index.layout) {
+        for (no, (table, ..)) in (0u32..).map(PartitionNo).zip(self.index.layout.iter()) {
             if let Some(copied) = self.committed_transaction(no)
                 && self.is_read_in_snapshot(*table)
             {

@@ -1,0 +1,120 @@
+//! Divides the state into the records that the Raft log changes separately, and keeps the in-memory
+//! indexes up to date when a change is merged.
+//!
+//! A collection that grows with the number of tables or work units must be `nested`, because each
+//! change would otherwise log all of it.
+
+use std::sync::Arc;
+
+use common::access::AuditRecord;
+use common::base::id::{PartitionNo, TaskNo};
+use common::plan::pagination::CatalogPage;
+use common::plan::{Plan, TablePlan};
+use common::schema::WriteCounters;
+use common::verify::{DifferingRange, TableVerdict};
+
+use super::copy::partition_state::PartitionSplit;
+use super::{Event, Job, Partition, RetiredJob, State, TableTotals, Task, Worker};
+use crate::record::{Change, MergeError, Record, record_fields};
+
+record_fields!(State {
+    whole: retired_groups, next_job, next_worker, now, next_event, credentials,
+        credentials_extension;
+    nested: jobs, retired, staged_catalogs, workers, events, audit_log;
+    derived: names;
+});
+
+record_fields!(Job {
+    whole: uid, spec, extension, membership, declared_throttle, revision, phase, intent, ending,
+        failure, failed_in, failed_on, unfinished, submitted_at, phase_since, ended_at, catalog,
+        mark, source_proof, snapshot, secured, followed, failover, changed_hosts, resync,
+        sync_queue, tables, alterations, rewrite, complete, apart, to_reload, not_reloaded,
+        reloads_failed, authority, cutover, stream, left, waits, closely, comparison_splits,
+        unconfirmed, replay_worker, changed, noted, servers, dropped_foreign_keys, late_items,
+        dropped, unmoved, throttled, notified, outage, redone, restored, cutover_evidence;
+    nested: plan, early, totals, verdicts, nulls, differing, cuts, partitions, tasks;
+    derived: index;
+});
+
+record_fields!(Plan {
+    whole: source, target, objects, former, ported, omissions, notes, follow, schema_differences,
+        surveyed, snapshot, strategy;
+    nested: tables;
+});
+
+impl Record for AuditRecord {}
+impl Record for CatalogPage {}
+impl Record for common::row::digest::Digest {}
+impl Record for DifferingRange {}
+impl Record for Event {}
+impl Record for Partition {}
+impl Record for PartitionSplit {}
+impl Record for RetiredJob {}
+impl Record for TablePlan {}
+impl Record for TableTotals {}
+impl Record for TableVerdict {}
+impl Record for Task {}
+impl Record for Worker {}
+impl Record for WriteCounters {}
+
+impl State {
+    /// Returns the change that turns `old` into this state. It is quick if this state was cloned from
+    /// `old`.
+    pub fn change_since(&self, old: &State) -> Change {
+        self.change_from(old).unwrap_or(Change::Fields(Vec::new()))
+    }
+
+    /// Applies a change from the Raft log. After an error, the state is unusable.
+    pub fn apply_change(&mut self, change: Change) -> Result<(), MergeError> {
+        let before = self.jobs.clone();
+        self.merge_change(change)?;
+        let changed = self.jobs.iter().filter(|(id, job)| {
+            let old = before.get(id);
+            !old.is_some_and(|old| std::ptr::eq(old, *job))
+        });
+        for id in Vec::from_iter(changed.map(|(id, _)| *id)) {
+            self.existing_job(id).update_index(before.get(&id));
+        }
+        self.names = self.index_worker_names();
+        Ok(())
+    }
+}
+
+impl Job {
+    /// Updates the index after a change of `old` was merged. A change that replaces the whole job
+    /// leaves no index, and shares no plan with `old`.
+    fn update_index(&mut self, old: Option<&Job>) {
+        let Some(old) = old.filter(|old| self.extends_layout_of(old)) else {
+            return self.reindex();
+        };
+        for cut in &self.cuts[old.cuts.len()..] {
+            cut.apply(Arc::make_mut(&mut self.index.layout));
+        }
+        for no in self.partitions.unshared(&old.partitions, 0) {
+            let (new, old) = (&self.partitions[no], old.partitions.get(no));
+            let no = PartitionNo(no as u32);
+            if old != Some(new) {
+                old.inspect(|old| self.index.update_partition(no, old, false));
+                self.index.update_partition(no, new, true);
+            }
+        }
+        for no in self.tasks.unshared(&old.tasks, 0) {
+            let (new, old) = (&self.tasks[no], old.tasks.get(no));
+            let no = TaskNo(no as u32);
+            if old != Some(new) {
+                old.inspect(|old| self.index.update_task(no, old, false));
+                self.index.update_task(no, new, true);
+            }
+        }
+        self.index.stored_differences = self.count_stored_differences();
+    }
+
+    /// Returns whether the job has the plan of `old`, and has at most gained splits and work units.
+    fn extends_layout_of(&self, old: &Job) -> bool {
+        matches!((&self.plan, &old.plan), (Some(new), Some(old)) if Arc::ptr_eq(new, old))
+            && self.spec.copies() == old.spec.copies()
+            && self.cuts.starts_with(&old.cuts)
+            && self.partitions.len() >= old.partitions.len()
+            && self.tasks.len() >= old.tasks.len()
+    }
+}

@@ -1,0 +1,8 @@
+//! Converts format 1, which the releases up to 0.2 wrote, to format 2.
+
+use crate::document::{Document, Edit};
+
+pub(super) fn migrate(state: &mut Document) {
+    // The job of a partly logged plan still has its catalog, and is planned again.
+    state.take_field("staged_plans");
+}

@@ -1,0 +1,30 @@
+//! Converts the stored state of an older format to the live types, one format at a time.
+//!
+//! A leader logs the whole converted state with its first change. Other members convert only for
+//! their own readers, so a migration need not give the same result in every release.
+
+mod from_format1;
+
+use control::state::State;
+
+use crate::document::{self, Document};
+use crate::{FORMAT, StoreError};
+
+/// The step at position n converts format n + 1 to the next format.
+const STEPS: [fn(&mut Document); FORMAT as usize - 1] = [from_format1::migrate];
+
+pub(crate) fn migrate(format: u32, mut stored: Document) -> Result<State, StoreError> {
+    for (_, step) in (1..).zip(STEPS).filter(|(from, _)| *from >= format) {
+        step(&mut stored);
+    }
+    let encoded = document::encode(&stored);
+    drop(stored);
+    decode_state(&encoded)
+}
+
+/// Decodes state of the current format.
+pub(crate) fn decode_state(data: &[u8]) -> Result<State, StoreError> {
+    let mut state: State = rmp_serde::from_slice(data).map_err(StoreError::invalid)?;
+    state.reindex();
+    Ok(state)
+}
