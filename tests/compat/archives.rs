@@ -21,7 +21,7 @@ enum RestoreTo {
 /// The name of a restore point, its selection, and the suffix of its query file.
 type RestorePoint = (&'static str, RestoreTo, &'static str);
 
-const RELEASES: [(&str, &[RestorePoint]); 2] = [
+const RELEASES: [(&str, &[RestorePoint]); 3] = [
     // A full and an incremental backup.
     (
         "f66aab4",
@@ -32,15 +32,16 @@ const RELEASES: [(&str, &[RestorePoint]); 2] = [
         ],
     ),
     // A full and three incremental backups, in manifest formats 1 to 3, across schema changes.
-    (
-        "354db363",
-        &[
-            ("full", RestoreTo::FullBackup, "-old.sql"),
-            ("before", RestoreTo::Time, "-old.sql"),
-            ("after", RestoreTo::Time, "-new.sql"),
-            ("latest", RestoreTo::Latest, "-new.sql"),
-        ],
-    ),
+    ("354db363", AROUND_SCHEMA_CHANGES),
+    // A full and two incremental backups. Large objects and altered or new tables need format 4.
+    ("8795778e", AROUND_SCHEMA_CHANGES),
+];
+
+const AROUND_SCHEMA_CHANGES: &[RestorePoint] = &[
+    ("full", RestoreTo::FullBackup, "-old.sql"),
+    ("before", RestoreTo::Time, "-old.sql"),
+    ("after", RestoreTo::Time, "-new.sql"),
+    ("latest", RestoreTo::Latest, "-new.sql"),
 ];
 
 fn read_expected(dir: &TestDir, name: &str) -> String {

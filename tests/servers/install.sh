@@ -63,7 +63,7 @@ have_postgres || missing+=(postgresql postgresql-client)
   command -v debootstrap >/dev/null || missing+=(debootstrap)
 have_proxies || missing+=(pgbouncer haproxy socat)
 have_galera || missing+=(galera-4)
-for program in sqlite3 curl openssl chromium prometheus npm; do
+for program in sqlite3 curl openssl zstd chromium prometheus npm; do
   command -v "$program" >/dev/null || missing+=("$program")
 done
 command -v ss >/dev/null || missing+=(iproute2)

@@ -90,6 +90,12 @@ impl MariadbServer {
     pub async fn start_in(dir: PathBuf, extra: &[&str]) -> MariadbServer {
         static INSTALLED: OnceLock<DataDirTemplate> = OnceLock::new();
         data_dir_template::copy(&INSTALLED, install, &dir);
+        MariadbServer::start_existing(dir, extra).await
+    }
+
+    /// Starts a server on the existing directory `dir/data`. `dir` is removed with the server.
+    pub async fn start_existing(dir: PathBuf, extra: &[&str]) -> MariadbServer {
+        chown_to_mysql(&dir);
         let mut server = MariadbServer {
             port: database_port(),
             dir,
@@ -317,7 +323,10 @@ pub fn is_root() -> bool {
 
 fn chown_to_mysql(dir: &Path) {
     if is_root() {
-        let chown = Command::new("chown").arg("mysql").arg(dir).status();
+        let chown = Command::new("chown")
+            .args(["-R", "mysql"])
+            .arg(dir)
+            .status();
         assert!(
             chown.expect("chown").success(),
             "the system user mysql does not exist"

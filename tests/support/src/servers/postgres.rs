@@ -199,6 +199,11 @@ impl PgServer {
         PgServer::with_data(dir, settings)
     }
 
+    /// Starts a server on the existing directory `dir/data`. `dir` is removed with the server.
+    pub fn start_existing(dir: PathBuf) -> PgServer {
+        PgServer::with_data(dir, &[])
+    }
+
     /// Starts a server of another PostgreSQL version, whose binaries are in `bin`.
     pub fn start_with_binaries(bin: &Path) -> PgServer {
         PgServer::start_binaries_with(bin, &[])
