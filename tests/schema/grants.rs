@@ -4,6 +4,7 @@
 use mysql_async::prelude::Queryable;
 use sqlx::{Connection, PgConnection};
 use test_support::processes::sterna_command::{Sterna, TestDir, short_wait};
+use test_support::servers::mariadb::MariadbServer;
 use test_support::servers::postgres::PgServer;
 use test_support::test_env::{Kind, TestEnv, connect_mysql};
 use test_support::wait::until;
@@ -219,6 +220,53 @@ async fn mariadb_users_are_migrated() {
         .expect_err("DELETE is denied");
     let users = "SELECT COUNT(*) = 0 FROM mysql.user WHERE user = 'other'";
     assert_eq!(target.query_bool(users).await, Ok(true));
+}
+
+#[tokio::test]
+async fn an_account_never_arrives_without_its_authentication() {
+    let (source, target) = tokio::join!(
+        MariadbServer::start(&["--plugin-load-add=auth_ed25519"]),
+        MariadbServer::start(&["--plugin-load-add=simple_password_check"])
+    );
+    let (from, to) = (source.create("shop").await, target.create("shop").await);
+    let setup = [
+        "CREATE TABLE t (id INT PRIMARY KEY)",
+        "CREATE USER app@'%' IDENTIFIED VIA ed25519 USING PASSWORD('s3cret')",
+        "GRANT SELECT ON shop.* TO app@'%'",
+    ];
+    source.exec("shop", &setup).await;
+    let dir = TestDir::new();
+    let run = async |verb: &str| {
+        let command = Sterna::new(dir.path(), &[verb, &from, &to, "--grants"]);
+        command
+            .superuser("--grants reads and creates accounts")
+            .run()
+            .await
+    };
+    let checked = run("check").await;
+    assert!(
+        checked.code != 0 && checked.stdout.contains("ed25519"),
+        "{checked}"
+    );
+
+    // No check predicts this rejection: a password policy refuses the hash, which it cannot judge. This
+    // policy accepts the empty password with which GRANT would create the account.
+    source
+        .exec("", &["ALTER USER app@'%' IDENTIFIED BY 's3cret'"])
+        .await;
+    let policy = "SET GLOBAL simple_password_check_digits = 0, simple_password_check_letters_same_case = 0, \
+        simple_password_check_other_characters = 0, simple_password_check_minimal_length = 0";
+    target.exec("", &[policy]).await;
+    for _ in 0..2 {
+        let failed = run("clone").await;
+        assert!(
+            failed.code != 0 && !failed.stderr.contains("GRANT SELECT"),
+            "{failed}"
+        );
+        let mut admin = target.connect("").await;
+        let users = admin.query_first("SELECT COUNT(*) FROM mysql.user WHERE user = 'app'");
+        assert_eq!(users.await.expect("a count"), Some(0));
+    }
 }
 
 #[tokio::test]
