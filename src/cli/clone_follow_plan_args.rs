@@ -79,8 +79,8 @@ pub struct JobArgs {
     /// Choose how to handle tables that already exist on the target [default: require-empty]
     #[arg(long, value_enum, help_heading = heading::TARGET)]
     pub target_mode: Option<TargetModeArg>,
-    /// Allow recreate, truncate and --resync on a target that appears to be the active side; rows
-    /// that only the target has are lost
+    /// Allow recreate, truncate, --from and --resync on a target that appears to be the active side;
+    /// rows that only the target has are lost
     #[arg(long, help_heading = heading::TARGET)]
     pub overwrite_active_target: bool,
     /// Choose how the copy is verified [default: full]

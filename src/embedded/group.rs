@@ -14,9 +14,9 @@ use control::state::{Intent, Phase};
 use control::status::{JobStatus, JobStatusExtension, StepProgress};
 use worker::preflight;
 
-use super::RunOptions;
 use super::resume::{self, START_OVER, StartAction, retry_while_stopping};
 use super::state_dir::{self, StateDir, SubmittedJob};
+use super::{RunOptions, finished_migration};
 use crate::cluster_client::{ClusterClient, new_uid};
 use crate::config::job_group;
 use crate::output::error::Result;
@@ -91,6 +91,12 @@ impl GroupStart<'_> {
             .all(|job| submitted.members.iter().any(|it| it.uid == job.uid));
         if before.is_completed() && is_recorded && !submitted.reported && template == submitted.spec
         {
+            return Ok(());
+        }
+        if is_recorded
+            && finished_migration::is_repeated(self.options, submitted, &before.members).await
+        {
+            self.progress.print_message(finished_migration::UNCHANGED);
             return Ok(());
         }
         if before.unfinished().next().is_none() {

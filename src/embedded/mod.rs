@@ -5,6 +5,7 @@
 //! in the same state directory. Each command prints its own final report.
 
 pub(crate) mod cluster;
+mod finished_migration;
 pub(crate) mod group;
 mod restart;
 pub(crate) mod resume;

@@ -14,7 +14,7 @@ use control::status::JobStatus;
 use tokio::time::{Instant, sleep};
 
 use super::state_dir::{self, StateDir, SubmittedJob};
-use super::{RunOptions, STOP_DEADLINE};
+use super::{RunOptions, STOP_DEADLINE, finished_migration};
 use crate::cluster_client::{ClusterClient, new_uid};
 use crate::config::job_builder;
 use crate::output::confirmation;
@@ -162,11 +162,9 @@ pub async fn start_or_resume(
     let before = client.find_job(earlier).await?;
     let submitted = dir.submitted().cloned();
     let submitted = submitted.filter(|s| before.as_ref().is_some_and(|job| job.uid == s.uid));
-    // If the previous run was killed between completing the job and reporting it, only report.
-    let is_same =
-        |known: &JobSpec| known == spec || (options.resync && *known == resynced_spec(known, spec));
-    let unreported = { submitted.as_ref() }.is_some_and(|s| !s.reported && is_same(&s.spec));
-    if unreported && { before.as_ref() }.is_some_and(|job| job.phase == Phase::Completed) {
+    if let Some((job, submitted)) = before.as_ref().zip(submitted.as_ref())
+        && only_reports(job, submitted, options, progress).await
+    {
         return Ok(true);
     }
     if options.resync {
@@ -216,6 +214,27 @@ pub async fn start_or_resume(
     let replaced = before.as_ref().filter(|_| next == StartAction::Replace);
     let submitting = submit(client, dir, (spec, options), replaced, progress);
     submitting.await.map(|()| false)
+}
+
+/// Returns whether the command only reports the completed `job`: because the previous run was killed
+/// before it could, or because it repeats a finished migration.
+async fn only_reports(
+    job: &JobStatus,
+    submitted: &SubmittedJob,
+    options: &RunOptions<'_>,
+    progress: &ProgressDisplay,
+) -> bool {
+    let (known, spec) = (&submitted.spec, options.spec);
+    let is_same = known == spec || (options.resync && *known == resynced_spec(known, spec));
+    if job.phase == Phase::Completed && !submitted.reported && is_same {
+        return true;
+    }
+    let is_repeated =
+        finished_migration::is_repeated(options, submitted, std::slice::from_ref(job)).await;
+    if is_repeated {
+        progress.print_message(finished_migration::UNCHANGED);
+    }
+    is_repeated
 }
 
 /// A repair receives its overrides and its CDC job when it is submitted.

@@ -83,7 +83,7 @@ impl SubmittedJob {
     }
 
     /// Returns the members of a group, or else the job itself.
-    fn jobs(&self) -> std::slice::Iter<'_, SubmittedJob> {
+    pub(super) fn jobs(&self) -> std::slice::Iter<'_, SubmittedJob> {
         if self.is_group() {
             self.members.iter()
         } else {

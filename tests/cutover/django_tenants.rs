@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
+use test_support::oracle::active_record;
 use test_support::processes::sterna_command::{TestDir, read_lossy, short_wait};
 use test_support::python::python_with;
 use test_support::servers::pgbouncer::PgBouncer;
@@ -193,6 +194,9 @@ async fn assert_nothing_is_lost(
     })
     .await;
     fixture.complete().await;
+    for server in [source, target] {
+        server.sql("shop", &active_record::remove_postgres_sql());
+    }
     let differences = &dump(source) ^ &dump(target);
     assert!(differences.is_empty(), "{differences:#?}");
 }

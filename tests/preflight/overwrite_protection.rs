@@ -1,7 +1,8 @@
 //! A job does not destroy rows that applications or other jobs wrote to its target.
 
 use test_support::accounts::{Profile, use_profile};
-use test_support::processes::sterna_command::{TestDir, short_wait};
+use test_support::oracle::{active_record, row_diff};
+use test_support::processes::sterna_command::{Sterna, TestDir, short_wait};
 use test_support::test_env::{Database, Kind, TestEnv};
 
 use crate::cutover::fixture::CutoverFixture;
@@ -58,8 +59,11 @@ async fn active_side_is_protected(kind: Kind) {
     .ok()
     .await;
 
-    // After completion, only the source's active write block remains.
-    fixture.complete_with(&[]).await;
+    // After completion, only the target's record remains.
+    let dir = fixture.complete().await;
+    assert!(!active_record::exists(&source).await);
+    let repeat = ["clone", "-f", "job.toml", "--state-dir", "state"];
+    Sterna::new(dir.path(), &repeat).ok().await;
     target.exec(&["INSERT INTO item VALUES (3)"]).await;
     assert_refused(&lab, &source, &target, "recreate").await;
     let adopted = lab.clone(&source, &target, &["--resync"]).run().await;
@@ -73,9 +77,91 @@ async fn active_side_is_protected(kind: Kind) {
     .await;
     let is_overwritten = "SELECT count(*) = 0 FROM item WHERE id = 3";
     assert_eq!(target.query_bool(is_overwritten).await, Ok(true));
-    if kind.is_mysql() {
-        // The next test on this server expects no write block.
-        source.exec(&["DROP TABLE item, sterna_gate"]).await;
+    lab.no_leftovers(&target).await;
+}
+
+/// Creates a source with one row, and an empty target.
+async fn create_databases(lab: &TestEnv, kind: Kind) -> (Database, Database) {
+    let source = lab.database(kind, "old").await;
+    let target = lab.database(kind, "new").await;
+    if kind == Kind::Sqlite {
+        for side in [&source, &target] {
+            side.exec(&["PRAGMA journal_mode = WAL"]).await;
+        }
+    }
+    source.exec(&[ITEM, "INSERT INTO item VALUES (1)"]).await;
+    (source, target)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_target_that_was_completed_without_a_cutover_is_protected() {
+    for kind in [Kind::Sqlite, Kind::Postgres, Kind::Mariadb, Kind::Mysql9] {
+        let Some(lab) = TestEnv::new(&[kind]).await else {
+            continue;
+        };
+        let (source, target) = create_databases(&lab, kind).await;
+        let command = || lab.follow(&source, &target, &["--target-mode=recreate", "--complete"]);
+        command().ok().await;
+        target.exec(&["INSERT INTO item VALUES (2)"]).await;
+        command().ok().await;
+        assert_refused(&lab, &source, &target, "truncate").await;
+
+        // The record is not application data.
+        let sterna = |args: &[&str]| Sterna::new(lab.dir.path(), args);
+        let next = lab.database(kind, "next").await;
+        lab.copy(&target, &next, &[]).await;
+        assert!(!active_record::exists(&next).await);
+        sterna(&["verify", &target.url, &next.url]).ok().await;
+        let archive = format!("file://{}", lab.dir.file("archive"));
+        sterna(&["backup", "create", &target.url, &archive])
+            .ok()
+            .await;
+        let restore =
+            |to: &Database| sterna(&["restore", &archive, &to.url, "--target-mode=recreate"]);
+        restore(&next).ok().await;
+        assert!(!active_record::exists(&next).await);
+
+        let plan = lab.dir.file("plan.json");
+        sterna(&["verify", &source.url, &target.url, "--plan", &plan])
+            .run()
+            .await;
+        for command in [restore(&target), sterna(&["repair", "--plan", &plan])] {
+            let refused = command.run().await;
+            assert!(refused.stderr.contains("ST3009"), "{refused}");
+        }
+        assert_eq!(target.query_bool(HAS_NEW_ROW).await, Ok(true));
+
+        // A user who drops the tables wants to start over.
+        target.exec(&["DROP TABLE item"]).await;
+        command().ok().await;
+        row_diff::assert_same(&source, &target, &[]).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failback_moves_the_protection_to_the_source() {
+    let hook = "stop = { exec = ['true'] }";
+    for (kind, stop) in [
+        (Kind::Sqlite, ""),
+        (Kind::Mariadb, ""),
+        (Kind::Postgres, hook),
+    ] {
+        let lab = TestEnv::new(&[kind]).await.expect("available");
+        let (source, target) = create_databases(&lab, kind).await;
+        use_profile(lab.dir.path(), Profile::Cutover);
+        let job = CutoverFixture::start(TestDir::new(), &source.url, &target.url, stop, &[]).await;
+        for verb in ["cutover", "reverse", "cutover"] {
+            job.switch(verb).await;
+        }
+        assert!(!active_record::exists(&source).await);
+        job.switch("reverse").await;
+        job.complete().await;
+
+        source.exec(&["INSERT INTO item VALUES (2)"]).await;
+        assert_refused(&lab, &target, &source, "recreate").await;
+        lab.copy(&source, &target, &["--target-mode=recreate"])
+            .await;
+        row_diff::assert_same(&source, &target, &[]).await;
     }
 }
 

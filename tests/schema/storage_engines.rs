@@ -1,5 +1,6 @@
 //! MyISAM and Aria tables, which are loaded as InnoDB and can get their storage engine back.
 
+use test_support::oracle::active_record;
 use test_support::processes::sterna_command::Sterna;
 use test_support::test_env::{Database, Kind, TestEnv};
 
@@ -78,6 +79,7 @@ async fn engines_are_kept_by_cdc_and_by_a_restore() {
         .await;
     lab.follow(&source, &target, &["--complete"]).ok().await;
     target.url = plain_url;
+    active_record::remove(&target).await;
     for side in [&source, &target] {
         side.exec(&["INSERT INTO grouped (g) VALUES (3)"]).await;
     }

@@ -52,6 +52,7 @@ fn access(server: &PgServer, database: &str) -> String {
         SELECT concat_ws(' ', p, relname, relrowsecurity) FROM pg_class, unnest('{SELECT,UPDATE}'::text[]) p \
         WHERE oid >= 16384 AND has_table_privilege(r, oid, p) \
         UNION SELECT proname FROM pg_proc WHERE oid >= 16384 AND has_function_privilege(r, oid, 'EXECUTE') \
+        AND proname !~ '^sterna_gate_' \
         UNION SELECT nspname FROM pg_namespace WHERE nspname = 'Logs' AND has_schema_privilege(r, oid, 'USAGE')\
         ) o(name) ORDER BY 1";
     server.sql(database, sql)

@@ -48,6 +48,7 @@ pub fn describe_cleanup(status: &JobStatus, lift: bool) -> String {
          {retired}\n\
          to be removed: any replication slot or capture triggers on the {authority}, and \
          Sterna's metadata tables on both sides\n\
-         to be removed: the write block on the {authority}, {write_block}"
+         to be removed: the write block on the {authority}, {write_block}\n\
+         to be kept: a record on the {authority} that protects its tables from later jobs"
     )
 }

@@ -147,7 +147,7 @@ async fn check_renames(lab: &TestEnv, kind: Kind) {
         ),
         Kind::Sqlite => (
             "id INTEGER",
-            "SELECT name FROM sqlite_master WHERE type = 'index' ORDER BY 1",
+            "SELECT name FROM sqlite_master WHERE type = 'index' AND tbl_name <> 'sterna_gate' ORDER BY 1",
         ),
         _ => (
             "id INT AUTO_INCREMENT",

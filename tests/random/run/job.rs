@@ -336,6 +336,16 @@ impl<'a> Job<'a> {
         }
     }
 
+    /// Repeats the command of the completed job, as a service manager does. It must change nothing.
+    pub async fn repeat_command(&mut self) -> Checked {
+        self.start();
+        let output = finish(self.process.take().expect("started above")).await?;
+        if output.code != 0 || !output.stderr.contains("unchanged:") {
+            return Oracle::Application.reject("repeated command", output.to_string());
+        }
+        Ok(())
+    }
+
     async fn cancel_stopped_job(&mut self) -> Checked {
         self.next_options = strings(&["--cancel"]);
         self.start();
@@ -410,7 +420,7 @@ impl<'a> Job<'a> {
                     super::log(&self.dir, &format!("  {remedy:?}: {result:?}"));
                 }
             }
-            RemedyAction::Repair(tables) => self.verify_and_repair(&tables).await?,
+            RemedyAction::Repair(tables) => self.verify_and_repair(&tables, &[]).await?,
             RemedyAction::Control(args) => {
                 let args: Vec<&str> = args.iter().map(String::as_str).collect();
                 self.control(&args).await?;
@@ -434,12 +444,15 @@ impl<'a> Job<'a> {
     }
 
     /// Repairs tables without the job. If that fails, the job or an oracle finds the differences.
-    pub async fn verify_and_repair(&self, tables: &str) -> Checked {
+    pub async fn verify_and_repair(&self, tables: &str, options: &[&str]) -> Checked {
         let verify = self.command(&["verify", &self.endpoints[0], &self.endpoints[1]]);
         run_command(verify.args(&["-t", tables, "--plan", "offline.json"])).await?;
-        run_command(self.command(&["repair", "--plan", "offline.json"]))
-            .await
-            .map(drop)
+        run_command(
+            self.command(&["repair", "--plan", "offline.json"])
+                .args(options),
+        )
+        .await
+        .map(drop)
     }
 
     /// Returns the columns (`table.column`) for which a remedy has accepted data loss.

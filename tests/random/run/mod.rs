@@ -14,6 +14,7 @@ use std::path::Path;
 use std::time::SystemTime;
 
 use test_support::accounts::{self, Profile};
+use test_support::oracle::active_record;
 use test_support::processes::fault_hold::FaultHold;
 use test_support::test_env::{Database, Kind};
 
@@ -249,6 +250,16 @@ impl Run<'_> {
         self.insist(complete).await?;
         self.job.options.push("--complete".to_owned());
         let output = self.job.run_to_end(self.sites.databases()).await?;
+        let has_failed_back = self.has_switched() && self.active == Side::Source;
+        if !has_failed_back {
+            self.job.repeat_command().await?;
+        }
+        let active = if has_failed_back {
+            Side::Source
+        } else {
+            Side::Target
+        };
+        active_record::remove(self.sites.database(active)).await;
         if self.story.has_event(Event::Backup) {
             Box::pin(self.restore_and_judge()).await?;
         }

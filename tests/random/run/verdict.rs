@@ -146,7 +146,8 @@ impl Run<'_> {
             .is_some_and(|stop| stop.contains("--table"))
         {
             // This remedy copies single tables again, and tells the user to verify the others.
-            self.job.verify_and_repair("*").await?;
+            let options = ["--overwrite-active-target"];
+            self.job.verify_and_repair("*", &options).await?;
         }
         self.check_application(may_be_behind).await?;
         self.check_bystanders().await?;

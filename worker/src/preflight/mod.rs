@@ -46,7 +46,7 @@ use connector_base::shared::connection::secrets::Secrets;
 use connector_base::shared::preflight::check_result_builders::{self, format_name_list};
 use connector_base::{CheckRequest, Connector, Error, Inspection, Result, Role, TargetTableState};
 
-pub use self::overwritten_tables::{OverwrittenTable, find_overwritten_tables};
+pub use self::overwritten_tables::{OverwrittenTable, find_overwritten_tables, list_target_tables};
 use self::table_sync::{deferred_tables, sync_pause};
 use crate::connector;
 use crate::runtime::saved_row_store::SavedRowStore;

@@ -1,7 +1,7 @@
-//! Refuses to recreate, truncate or adopt a target that a cutover made the active side.
+//! Refuses to replace the rows of a target that a job made the active side.
 //!
-//! The check reads the databases, so it works even if the job's state was lost: the active side has
-//! a disabled write block until `complete`, and the retired side has an enabled one until
+//! The check reads the databases, so it works even if the job's state was lost: the active side keeps
+//! a disabled write block permanently, and the retired side has an enabled one until
 //! `complete --lift`.
 
 use std::collections::BTreeSet;
@@ -51,15 +51,16 @@ pub async fn find_tables_at_risk(
     Ok(at_risk.collect())
 }
 
-/// Checks that the job would not drop or truncate tables that a cutover made active. Returns `None`
-/// if there is nothing to report.
+/// Checks that the job would not drop, truncate or adopt active tables, or replay old changes into
+/// them. Returns `None` if there is nothing to report.
 pub async fn check(
     (source, from): (&dyn Connector, &EndpointFacts),
     (target, to): (&dyn Connector, &EndpointFacts),
     spec: &JobSpec,
     tables: &[TableSchema],
 ) -> Option<Check> {
-    if !spec.overwrites_target() {
+    // The parent of a reload or of reverse replication owns the rows, even in shared tables.
+    if !(spec.overwrites_target() || spec.from.is_some()) || !spec.loads_live_database() {
         return None;
     }
     let names = |table: &TableSchema| {
@@ -121,7 +122,7 @@ fn evaluate(
                     list_covered_tables(block, &spec.target, tables.map(|table| &table.target))
                 {
                     let found = format!(
-                        "the cutover of job {} left the target as the active side for {names}",
+                        "the cutover or completion of job {} left the target as the active side for {names}",
                         block.job
                     );
                     return Some(active_target_failure(Code::TargetActive, found));
@@ -173,6 +174,6 @@ fn list_covered_tables<'a>(
 
 fn active_target_failure(code: Code, found: String) -> Check {
     Check::failed(NAME, CheckScope::Target, code, found)
-        .means("rows that applications wrote since the cutover would be lost")
+        .means("rows that applications wrote to the target since then would be lost")
         .fix(format!("-- {}", Code::TargetActive.fix()))
 }

@@ -1,5 +1,7 @@
 //! Lists the existing target tables that a job would drop or truncate, with their row counts.
 
+use std::collections::BTreeSet;
+
 use common::plan::naming;
 use common::schema::{TableRef, TableSchema};
 use common::spec::job::JobSpec;
@@ -19,6 +21,13 @@ pub struct OverwrittenTable {
     pub rows: u64,
     /// Whether counting stopped at the limit, so the table has more than `rows` rows.
     pub more: bool,
+}
+
+/// Returns the unqualified names of the target's tables. The source need not exist any longer.
+pub async fn list_target_tables(spec: &JobSpec, secrets: &Secrets) -> Result<BTreeSet<String>> {
+    let target = connector::open(&spec.target, secrets)?;
+    let tables = target.inspect(Role::Target, spec).await?.tables;
+    Ok(tables.into_iter().map(|table| table.name).collect())
 }
 
 /// Returns the target tables that the job would drop or truncate, without modifying either

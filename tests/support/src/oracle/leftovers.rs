@@ -1,10 +1,11 @@
 //! Asserts that a finished job left no prepared transactions, metadata objects or sessions in a
-//! database.
+//! database. The [record of the active side](super::active_record) may remain.
 
 use mysql_async::prelude::Queryable;
 use sqlx::Connection;
 
-use super::open_sqlite;
+use super::read_mysql::backquote;
+use super::{active_record, open_sqlite};
 use crate::servers::mariadb::MariadbServer;
 use crate::test_env::{Database, connect_mysql};
 use crate::wait::{secs, until};
@@ -31,6 +32,7 @@ pub async fn none_in_mariadb(server: &MariadbServer) {
         )
         .await
         .expect("a list");
+    let tables = without_records(&mut conn, tables).await;
     let _ = conn.disconnect().await;
     assert!(tables.is_empty(), "Sterna tables remain: {tables:?}");
     // The server detects a closed connection with a short delay.
@@ -38,6 +40,22 @@ pub async fn none_in_mariadb(server: &MariadbServer) {
         sessions(server).await.is_empty().then_some(())
     })
     .await;
+}
+
+/// Removes the tables that hold only records of an active side from the qualified `names`.
+async fn without_records(conn: &mut mysql_async::Conn, names: Vec<String>) -> Vec<String> {
+    let mut others = Vec::new();
+    for name in names {
+        if let Some((database, active_record::TABLE)) = name.rsplit_once('.') {
+            let table = format!("{}.{}", backquote(database), active_record::TABLE);
+            let sql = active_record::only_records_sql(&table);
+            if matches!(conn.query_first(sql).await, Ok(Some(Some(true)))) {
+                continue;
+            }
+        }
+        others.push(name);
+    }
+    others
 }
 
 /// Asserts that the MySQL 9 server at `url` has no Sterna objects, prepared transactions or
@@ -55,6 +73,7 @@ pub async fn none_in_mysql9(url: &str) {
         )
         .await
         .expect("a list");
+    let tables = without_records(&mut conn, tables).await;
     let named =
         "SELECT trigger_name FROM information_schema.triggers WHERE trigger_name LIKE '%sterna%'";
     let triggers: Vec<String> = conn.query(named).await.expect("a list");
@@ -80,16 +99,21 @@ pub async fn none_in_mysql9(url: &str) {
 /// prepared transactions or sessions. The test must have exclusive use of the database.
 pub async fn none_in_postgres(database: &Database) {
     let mut conn = database.pg().await;
-    let found: Vec<String> = sqlx::query_scalar(
+    let records = active_record::FUNCTIONS;
+    let found: Vec<String> = sqlx::query_scalar(sqlx::AssertSqlSafe(format!(
         "SELECT 'prepared ' || gid FROM pg_prepared_xacts WHERE database = current_database() \
          UNION ALL SELECT 'schema ' || nspname FROM pg_namespace WHERE nspname = 'sterna' \
+         AND oid NOT IN (SELECT pronamespace FROM pg_proc WHERE {records}) \
+         UNION ALL SELECT 'relation sterna.' || relname FROM pg_class \
+         WHERE relnamespace = to_regnamespace('sterna') \
          UNION ALL SELECT 'relation ' || relname FROM pg_class WHERE relname LIKE 'sterna\\_%' \
          UNION ALL SELECT 'trigger ' || tgname FROM pg_trigger WHERE tgname LIKE 'sterna\\_%' \
-         UNION ALL SELECT 'function ' || proname FROM pg_proc WHERE proname LIKE 'sterna\\_%' \
+         UNION ALL SELECT 'function ' || proname FROM pg_proc WHERE NOT ({records}) \
+         AND (proname LIKE 'sterna\\_%' OR pronamespace = to_regnamespace('sterna')) \
          UNION ALL SELECT 'publication ' || pubname FROM pg_publication \
          UNION ALL SELECT 'slot ' || slot_name FROM pg_replication_slots \
          WHERE database = current_database()",
-    )
+    )))
     .fetch_all(&mut conn)
     .await
     .expect("a list");
@@ -136,11 +160,14 @@ pub async fn sessions(server: &MariadbServer) -> Vec<String> {
 /// Asserts that a SQLite file has no Sterna tables or triggers.
 pub async fn no_objects_in_sqlite(path: &str) {
     let mut conn = open_sqlite(path).await;
-    let names: Vec<String> =
+    let mut names: Vec<String> =
         sqlx::query_scalar("SELECT name FROM sqlite_master WHERE name LIKE '%sterna%' AND name NOT LIKE 'on_update_by_%'")
             .fetch_all(&mut conn)
             .await
             .expect("a list");
+    if active_record::exists_in_sqlite(path).await {
+        names.retain(|name| !active_record::is_part(name));
+    }
     assert!(names.is_empty(), "Sterna objects remain: {names:?}");
 }
 

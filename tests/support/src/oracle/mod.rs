@@ -2,6 +2,7 @@
 //! database drivers and shares no code with Sterna. Small tables are compared as normalized text,
 //! and large tables by server-side checksums per key range.
 
+pub mod active_record;
 pub mod canonical_values;
 pub mod checksums;
 pub mod leftovers;

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use super::canonical_values::{LogicalType, RawValue, canonical};
-use super::{checksums, read_mysql, read_postgres, read_sqlite};
+use super::{active_record, checksums, read_mysql, read_postgres, read_sqlite};
 use crate::test_env::Database;
 
 /// The strictness with which values are read and compared.
@@ -40,14 +40,19 @@ type NormalizedRow = Vec<Option<String>>;
 
 const REPORTED_ROWS_MAX: usize = 3;
 
-/// Lists all tables with their columns.
+/// Lists all tables with their columns, except the record of the active side.
 pub async fn tables(database: &Database, view: CompareMode) -> Vec<Table> {
     use crate::test_env::Kind;
-    match database.kind {
+    let mut tables = match database.kind {
         Kind::Sqlite => read_sqlite::tables(database).await,
         Kind::Mariadb | Kind::Mysql9 => read_mysql::tables(database).await,
         Kind::Postgres => read_postgres::tables(database, view).await,
+    };
+    let is_record = |table: &Table| table.name == active_record::TABLE;
+    if tables.iter().any(is_record) && active_record::exists(database).await {
+        tables.retain(|table| !is_record(table));
     }
+    tables
 }
 
 pub async fn rows(database: &Database, table: &Table, view: CompareMode) -> Vec<Row> {

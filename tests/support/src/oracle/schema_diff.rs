@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use mysql_async::prelude::Queryable;
 use sqlx::Row;
 
-use super::{OracleEndpoint, open_sqlite};
+use super::{OracleEndpoint, active_record, open_sqlite};
+use crate::test_env::{Database, Kind};
 
 /// The category of a column's declared type, which determines how values are normalized for
 /// comparison.
@@ -106,11 +107,23 @@ pub struct Schema {
 }
 
 impl Schema {
+    /// Reads all tables except the record of the active side.
     pub async fn read(side: &OracleEndpoint) -> Schema {
-        match side {
-            OracleEndpoint::Mysql(url) => read_mysql(url).await,
-            OracleEndpoint::Sqlite(path) => read_sqlite(path).await,
+        let (mut schema, kind, place) = match side {
+            OracleEndpoint::Mysql(url) => (read_mysql(url).await, Kind::Mariadb, url),
+            OracleEndpoint::Sqlite(path) => (read_sqlite(path).await, Kind::Sqlite, path),
+        };
+        let database = Database {
+            kind,
+            url: place.clone(),
+            name: place.clone(),
+        };
+        if schema.tables.contains_key(active_record::TABLE)
+            && active_record::exists(&database).await
+        {
+            schema.tables.remove(active_record::TABLE);
         }
+        schema
     }
 
     /// Returns one line for each difference between this schema and its copy.

@@ -7,8 +7,8 @@ use std::process::Command;
 use mysql_async::prelude::Queryable;
 use sqlx::Row as _;
 
-use super::open_sqlite;
 use super::read_mysql::backquote;
+use super::{active_record, open_sqlite};
 use crate::servers::postgres;
 use crate::test_env::{Database, Kind, connect_mysql};
 
@@ -62,12 +62,19 @@ fn diff_lines(a: &str, b: &str) -> String {
     }
 }
 
+/// Dumps all objects except the record of the active side.
 pub async fn dump(database: &Database) -> SchemaDump {
-    match database.kind {
+    let mut dump = match database.kind {
         Kind::Sqlite => dump_sqlite(database).await,
         Kind::Mariadb | Kind::Mysql9 => dump_mysql(database).await,
         Kind::Postgres => dump_postgres(database).await,
+    };
+    let is_record =
+        |key: &str| key == "SCHEMA - sterna" || key.split(' ').any(active_record::is_part);
+    if dump.keys().any(|key| is_record(key)) && active_record::exists(database).await {
+        dump.retain(|key, _| !is_record(key));
     }
+    dump
 }
 
 async fn dump_sqlite(database: &Database) -> SchemaDump {

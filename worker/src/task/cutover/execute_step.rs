@@ -19,8 +19,8 @@ use super::endpoint::{
     CutoverEndpoint, call_hook, group_of, leaves_to_primary, plan_without_dropped,
 };
 use super::{
-    definitions, prechecks, probe, recovery, retained_tables, shard_sequences, shards,
-    unplanned_tables, unrelated_tables,
+    active_side_record, definitions, prechecks, probe, recovery, retained_tables, shard_sequences,
+    shards, unplanned_tables, unrelated_tables,
 };
 use crate::preflight;
 use crate::runtime::progress_meter::WaitOn;
@@ -97,6 +97,9 @@ async fn execute_step(ctx: &TaskContext, step: CutoverTask) -> Result<TaskResult
             ctx.meter
                 .timed(WaitOn::Source, end.block_writes(ctx, &step))
                 .await?;
+            if !leaves_to_primary(ctx, old) {
+                Box::pin(active_side_record::follow_manual_block(&step, &end, false)).await;
+            }
             Box::pin(unplanned_tables::block_for_all_shards(ctx, &step, &end)).await?;
             TaskResult::Done
         }
@@ -107,14 +110,7 @@ async fn execute_step(ctx: &TaskContext, step: CutoverTask) -> Result<TaskResult
         {
             TaskResult::Done
         }
-        CutoverOperation::Open { side } => {
-            let end = CutoverEndpoint::open(ctx, &step, side)?;
-            recovery::ensure_not_abandoned(&*end.connector, &end.work).await?;
-            end.connector.guardable()?.open(&end.work).await?;
-            end.call_write_block_hook(ctx, &step, HookKind::Open)
-                .await?;
-            create_objects::confirm_scheduled_jobs(ctx.plan()?, &*end.connector).await
-        }
+        CutoverOperation::Open { side } => Box::pin(open(ctx, &step, side)).await?,
         CutoverOperation::Disarm { side } => Box::pin(disarm(ctx, &step, side)).await?,
         CutoverOperation::Lift { side } => {
             let end = CutoverEndpoint::open(ctx, &step, side)?;
@@ -131,20 +127,30 @@ async fn execute_step(ctx: &TaskContext, step: CutoverTask) -> Result<TaskResult
     })
 }
 
-/// Removes a write block or its triggers. No application waits for this on an active target, so it also
-/// validates the keys that the cutover has added, and refreshes the views of the tables that it has synced.
+/// Allows writes on `side`.
+async fn open(ctx: &TaskContext, step: &CutoverTask, side: Side) -> Result<TaskResult> {
+    let end = CutoverEndpoint::open(ctx, step, side)?;
+    recovery::ensure_not_abandoned(&*end.connector, &end.work).await?;
+    end.connector.guardable()?.open(&end.work).await?;
+    active_side_record::follow_manual_block(step, &end, true).await;
+    end.call_write_block_hook(ctx, step, HookKind::Open).await?;
+    Ok(create_objects::confirm_scheduled_jobs(ctx.plan()?, &*end.connector).await)
+}
+
+/// Removes the write block of an aborted first cutover, or reduces the active side's to its record. No
+/// application waits for this on an active target, so it also validates the keys that the cutover has
+/// added, and refreshes the views of the tables that it has synced.
 async fn disarm(ctx: &TaskContext, step: &CutoverTask, side: Side) -> Result<TaskResult> {
     let end = CutoverEndpoint::open(ctx, step, side)?;
     let guard = end.connector.guardable()?;
-    if step.drops_only_triggers() {
-        guard.drop_triggers(&end.work).await?;
-    } else {
-        guard.disarm(&end.work).await?;
-    }
-    let plan = ctx.plan()?;
     if step.is_first {
-        return Ok(TaskResult::Done);
+        return guard.disarm(&end.work).await.map(|()| TaskResult::Done);
     }
+    if !step.drops_only_triggers() {
+        active_side_record::ensure_open(guard, &end.work, side).await?;
+    }
+    active_side_record::write(guard, &end.work).await?;
+    let plan = ctx.plan()?;
     let mut items = existing_objects::refresh_after_switch(ctx, step, side).await?;
     if side == Side::Target && plan.strategy.cutover_keys.is_some() {
         match alter_cutover_keys(ctx, plan, KeyOperation::Validate, &step.dropped).await {

@@ -1,6 +1,7 @@
 //! The worker's part of a cutover: executes steps, drains changes, runs hooks and detects late
 //! writes.
 
+pub(super) mod active_side_record;
 mod continuity;
 mod definitions;
 mod dependent_objects;

@@ -70,7 +70,17 @@ async fn list_in(session: &mut MysqlSession, database: &str) -> Result<WriteBloc
         |row: &[Option<String>], at: usize| row.get(at).cloned().flatten().unwrap_or_default();
     let mut found = Vec::new();
     for row in rows {
-        let job = cell(&row, 0);
+        let (job, is_open) = (cell(&row, 0), cell(&row, 1).parse::<u8>() == Ok(OPEN));
+        let tables = parse_table_list(&cell(&row, 3));
+        // The records of finished jobs accumulate, and each search reads all triggers of the server.
+        if is_open && !tables.is_empty() {
+            found.push(InstalledWriteBlock {
+                job,
+                is_open,
+                tables,
+            });
+            continue;
+        }
         let sql = format!(
             "SELECT event_object_schema, event_object_table, action_statement FROM \
              information_schema.triggers WHERE LOCATE({}, trigger_name) = 1",
@@ -81,14 +91,14 @@ async fn list_in(session: &mut MysqlSession, database: &str) -> Result<WriteBloc
             .await?;
         // The job's source and target may both be on this server.
         triggers.retain(|trigger| cell(trigger, 2).contains(&control));
-        let tables = triggers.iter().map(|trigger| TableRef {
+        let guarded = triggers.iter().map(|trigger| TableRef {
             schema: Some(cell(trigger, 0)),
             name: cell(trigger, 1),
         });
         found.push(InstalledWriteBlock {
             job,
-            is_open: cell(&row, 1).parse::<u8>() == Ok(OPEN),
-            tables: tables.chain(parse_table_list(&cell(&row, 3))).collect(),
+            is_open,
+            tables: guarded.chain(tables).collect(),
         });
     }
     Ok(WriteBlockListing::Known(found))

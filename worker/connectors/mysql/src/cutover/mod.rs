@@ -48,7 +48,7 @@ use self::trigger_ddl::{TriggerStatement, run_with_lock_retries};
 use crate::MysqlConnector;
 use crate::connection::quote::{database_of, quote_ident, table_name, text_literal};
 use crate::connection::session::database_selection::UNKNOWN_DATABASE;
-use crate::connection::session::host_state::{CONTROL_TABLE, SERVER_COMMENT};
+use crate::connection::session::host_state::{CONTROL_TABLE, SERVER_COMMENT, find_control_tables};
 use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
 use crate::error::{DUPLICATE_KEY, LOCK_WAIT_TIMEOUT, MysqlError, NO_SUCH_TABLE};
 use crate::load::metadata_tables;
@@ -560,13 +560,25 @@ async fn drop_idle_triggers(host: &MysqlHost, work: &WriteBlockRequest) -> Resul
     // While the triggers exist, writers would queue behind an update of the control row.
     drop_block_triggers(&mut session, host, work).await?;
     let (control, job) = (control_table(host), &work.job);
+    // An earlier job for this database alone may have left the table.
+    let unmarked = (host.database.clone(), false);
+    if host.selection.is_some() && find_control_tables(&mut session).await?.contains(&unmarked) {
+        let mark = format!("ALTER TABLE {control} COMMENT '{SERVER_COMMENT}'");
+        session.run(&mark).await?;
+    }
     let tables = text_literal(&work.table_list(Some(&host.database)));
     let update = format!("UPDATE {control} SET table_list = {tables} WHERE job = '{job}'");
     match session.run(&update).await {
         // An older version created the control table.
-        Err(failed) if failed.number == UNKNOWN_COLUMN => Ok(()),
-        updated => Ok(updated.map(drop)?),
-    }
+        Err(failed) if failed.number == UNKNOWN_COLUMN => {
+            let add =
+                format!("ALTER TABLE {control} ADD table_list LONGTEXT CHARACTER SET utf8mb4");
+            session.run(&add).await?;
+            session.run(&update).await?
+        }
+        updated => updated?,
+    };
+    Ok(())
 }
 
 async fn remove_write_block(host: &MysqlHost, work: &WriteBlockRequest) -> Result<()> {

@@ -303,12 +303,14 @@ async fn drop_idle_triggers(session: &mut SqliteSession, work: &WriteBlockReques
     acquire_write_lock(session, work).await?;
     if !is_blocked(session, work).await? && update_block_state(session, work, false).await? {
         drop_block_triggers(session, work).await?;
-        if has_table_list(session).await? {
-            let sql = format!("UPDATE {BLOCK_TABLE} SET table_list = ? WHERE job = ?");
-            session
-                .run_timed(&sql, args([&work.table_list(None), &work.job.0]))
-                .await?;
+        if !has_table_list(session).await? {
+            let add = format!("ALTER TABLE {BLOCK_TABLE} ADD table_list TEXT");
+            session.run_timed(&add, args([])).await?;
         }
+        let sql = format!("UPDATE {BLOCK_TABLE} SET table_list = ? WHERE job = ?");
+        session
+            .run_timed(&sql, args([&work.table_list(None), &work.job.0]))
+            .await?;
     }
     session.commit().await
 }

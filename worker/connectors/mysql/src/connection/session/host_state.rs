@@ -48,7 +48,7 @@ async fn is_blocked_by_cutover(session: &mut MysqlSession, database: &str) -> Re
     match session.query_row(&sql).await {
         Ok(Some(_)) => Ok(matches!(is_replica(session).await?, Probed::Known(false))),
         Err(failed) if !session.is_alive() => Err(failed.error),
-        // The table exists only around a cutover.
+        // The table exists only if a job has blocked or activated this database.
         Ok(None) | Err(_) => Ok(false),
     }
 }
