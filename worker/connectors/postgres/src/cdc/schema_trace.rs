@@ -25,8 +25,8 @@ use super::schema_poll::{ExaminedTable, SchemaPoller};
 use super::slot_and_publication::read_identity;
 use super::wal_end::current_wal_end;
 use crate::catalog::inspection::inspect;
-use crate::catalog::value_format::decode_bytea;
 use crate::catalog::value_format::pgoutput_text_conversion::{push_converted, select_conversion};
+use crate::connection::copy_format::text_copy::decode_bytea;
 use crate::connection::session::PgEndpoint;
 
 /// Number of inspections after which a table that keeps changing is left to the next trace.

@@ -11,9 +11,8 @@ use common::row::batch::RowBatch;
 use connector_base::shared::date_conversion::{parse_epoch_days, parse_time_of_day};
 use uuid::Uuid;
 
-use crate::catalog::value_format::decode_bytea;
 use crate::connection::copy_format::column_codec::CopyCodec;
-use crate::connection::copy_format::text_copy::{CopyField, unescape};
+use crate::connection::copy_format::text_copy::{CopyField, decode_bytea, unescape};
 use crate::connection::quote::quote_literal;
 use crate::connection::session::PgSession;
 

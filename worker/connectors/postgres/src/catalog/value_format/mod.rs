@@ -13,7 +13,9 @@ use self::pgoutput_text_conversion::{
 };
 use super::type_mapping::MONEY_DIGITS;
 use crate::connection::copy_format::column_codec::{TypeCategory, bit_width, type_category};
-use crate::connection::copy_format::text_copy::{escape, needs_escape, unescape};
+use crate::connection::copy_format::text_copy::{
+    append_hex, decode_bytea, escape, needs_escape, unescape,
+};
 
 /// Number of fractional digits with which `money` is printed under `lc_monetary = 'C'`, the
 /// setting of every session.
@@ -214,20 +216,6 @@ impl ValueFormat for PgValueFormat {
             trim_fractions: true,
         }
     }
-}
-
-/// Appends `bytes` to `out` as hexadecimal digits, without a temporary string.
-pub fn append_hex(bytes: &[u8], out: &mut Vec<u8>) {
-    let start = out.len();
-    out.resize(start + bytes.len() * 2, 0);
-    hex::encode_to_slice(bytes, &mut out[start..]).expect("the slice has two digits for each byte");
-}
-
-/// Decodes a `bytea` value in the hex format (`\x…`) into `out`.
-pub fn decode_bytea(text: &[u8], out: &mut Vec<u8>) -> Option<()> {
-    let (digits, start) = (text.strip_prefix(b"\\x")?, out.len());
-    out.resize(start + digits.len() / 2, 0);
-    hex::decode_to_slice(digits, &mut out[start..]).ok()
 }
 
 /// Formats a number as `money` in the C locale: `-1234.50` becomes `-$1,234.50`. So does

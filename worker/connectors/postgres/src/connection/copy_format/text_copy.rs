@@ -10,7 +10,6 @@ use connector_base::shared::byte_search;
 use connector_base::{Error, Result};
 
 use super::column_codec::CopyCodec;
-use crate::catalog::value_format::{append_hex, decode_bytea};
 
 /// Largest value that the server accepts, in bytes, as limited by its MaxAllocSize.
 const SERVER_CELL_MAX: usize = 0x3fff_ffff - 64;
@@ -313,6 +312,20 @@ pub fn escape(mut rest: &[u8], out: &mut Vec<u8>) {
         rest = &rest[at + 1..];
     }
     out.extend_from_slice(rest);
+}
+
+/// Appends `bytes` to `out` as hexadecimal digits, without a temporary string.
+pub fn append_hex(bytes: &[u8], out: &mut Vec<u8>) {
+    let start = out.len();
+    out.resize(start + bytes.len() * 2, 0);
+    hex::encode_to_slice(bytes, &mut out[start..]).expect("the slice has two digits for each byte");
+}
+
+/// Decodes a `bytea` value in the hex format (`\x…`) into `out`.
+pub fn decode_bytea(text: &[u8], out: &mut Vec<u8>) -> Option<()> {
+    let (digits, start) = (text.strip_prefix(b"\\x")?, out.len());
+    out.resize(start + digits.len() / 2, 0);
+    hex::decode_to_slice(digits, &mut out[start..]).ok()
 }
 
 #[cfg(test)]
