@@ -60,3 +60,39 @@ impl redb::Value for Refusal {
         )
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::storage::log_store::LogStore;
+
+    const OLD_META: TableDefinition<&str, &[u8]> = TableDefinition::new("meta");
+
+    #[test]
+    fn the_log_keeps_its_metadata_and_refuses_other_releases() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("log.redb");
+        let open = || LogStore::open(&path, Default::default(), &Default::default());
+        let log = open().expect("a new log");
+        let as_format1 = log.disk().write(|transaction| {
+            put_meta(transaction, "name", &encode(&"c1"))?;
+            transaction.delete_table(FORMAT1_META)?;
+            Ok(transaction.rename_table(META, OLD_META)?)
+        });
+        assert_eq!(as_format1, Ok(()));
+        log.disk().close();
+
+        let log = open().expect("an old log");
+        assert_eq!(log.meta("name"), Ok(Some("c1".to_owned())));
+        let newer = store::FORMAT + 1;
+        let marked = log.disk().write(|transaction| {
+            assert!(transaction.open_table(OLD_META).is_err());
+            put_meta(transaction, FORMAT_KEY, &encode(&newer))
+        });
+        assert_eq!(marked, Ok(()));
+        log.disk().close();
+
+        let refusal = DiskError::NewerFormat(store::StoreError::NewerFormat(newer));
+        assert_eq!(open().err(), Some(refusal));
+    }
+}

@@ -174,7 +174,7 @@ async fn entries_are_kept_until_the_snapshot_that_covers_them_is_on_disk() {
         last_log_id: Some(upto),
         ..SnapshotMeta::default()
     };
-    let data = Box::new(encode(&State::default()));
+    let data = Box::new(store::Replica::default().to_snapshot());
     let installed = machine.install_snapshot(&meta, data).await;
     installed.expect("installed");
     purging.await.expect("no panic").expect("purged");
