@@ -33,7 +33,7 @@ const RELEASES: [(&str, &[RestorePoint]); 3] = [
     ),
     // A full and three incremental backups, in manifest formats 1 to 3, across schema changes.
     ("354db363", AROUND_SCHEMA_CHANGES),
-    // A full and two incremental backups. Large objects and altered or new tables need format 4.
+    // A full and three incremental backups. Large objects and altered or new tables need format 4.
     ("8795778e", AROUND_SCHEMA_CHANGES),
 ];
 

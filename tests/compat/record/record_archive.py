@@ -42,7 +42,7 @@ def save_point(applications: list[Application], point: str, queries: str) -> Non
 def record() -> None:
     engines = {"postgres": LARGE_OBJECT_QUERY, "mariadb": ""}
     applications = [
-        create_application("shop", f"{engine} sqlite", 100, [0, 1]) for engine in engines
+        create_application(engine, f"{engine} sqlite", 100, [0, 1]) for engine in engines
     ]
     for engine, extra in engines.items():
         Path(f"archives/expected/{engine}-old.sql").write_text(OLD_QUERIES + extra)
@@ -62,6 +62,8 @@ def record() -> None:
     write(applications)
     save_point(applications, "after", "new")
     write(applications)
+    back_up(applications, "--since", "latest")
+    # A change of large objects has no time, so it needs a period without a restore point.
     postgres.sql("SELECT lo_from_bytea(70002, 'second')")
     back_up(applications, "--since", "latest")
     save_point(applications, "latest", "new")
