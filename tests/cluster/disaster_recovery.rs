@@ -1,6 +1,5 @@
 //! Restores a cluster from a snapshot that is older than the databases, or from one coordinator's directory.
 
-use coordinator::raft::snapshot_file;
 use serde_json::Value;
 use test_support::data::dataset;
 use test_support::oracle::{self, leftovers};
@@ -11,37 +10,8 @@ use test_support::servers::mariadb;
 use test_support::test_env::Kind;
 use test_support::wait::until;
 
-use super::live_job::{LiveJob, cut_over};
+use super::live_job::{LiveJob, cut_over, restore, save};
 use super::{CHUNKS, ROWS, start_cluster_with_faults};
-
-async fn save(cluster: &Cluster, file: &str) {
-    cluster
-        .sterna(&["operator", "snapshot", "save", file])
-        .ok()
-        .await;
-}
-
-/// Restores `file` into a new cluster, and returns it with the status of `shop` once that job has been reconciled.
-async fn restore(file: &str) -> (Cluster, Value) {
-    let cluster = Box::pin(Cluster::start(1, 1)).await;
-    cluster
-        .sterna(&["operator", "snapshot", "restore", file])
-        .ok()
-        .await;
-    until("the reconciliation", short_wait(), || async {
-        let is_reconciled =
-            |event: &Value| event["event"] == "task_done" && event["kind"] == "reconcile";
-        cluster
-            .events("shop")
-            .await
-            .iter()
-            .any(is_reconciled)
-            .then_some(())
-    })
-    .await;
-    let status = cluster.status("shop").await;
-    (cluster, status)
-}
 
 fn highest_epoch(events: &[Value]) -> u64 {
     events
@@ -302,58 +272,4 @@ async fn a_cluster_whose_directories_all_moved_elects_a_leader() {
     Sterna::shell(cluster.dir.path(), copy).ok().await;
     cluster.start_coordinators().await;
     assert_eq!(cluster.json(&["jobs"]).await["jobs"][0]["job"], "shop");
-}
-
-fn has_abandoned_children(snapshot: &str) -> bool {
-    let file = std::fs::read(snapshot).expect("the snapshot exists");
-    let state = snapshot_file::decode(&file).expect("a valid snapshot");
-    state.jobs().any(|(_, job)| {
-        let options = state.context_extension(job).options;
-        !options.abandoned_children.is_empty()
-    })
-}
-
-async fn assert_remains_of_a_later_reload_are_removed(kind: Kind) {
-    let (mut lost, dir) = (Box::pin(Cluster::start(1, 1)).await, TestDir::new());
-    let job = LiveJob::start(&lost, kind).await;
-    let (file, hold) = (dir.file("snapshot"), FaultHold::new());
-    save(&lost, &file).await;
-    lost.worker("w1").kill().await;
-    let armed = hold.at_each("worker-after-prepare");
-    lost.start_worker("w2", &[("STERNA_FAULT", &armed)]);
-    lost.sterna(&["reload", "-j", "shop", "-t", "acct"])
-        .ok()
-        .await;
-    let is_staged = "SELECT count(*) > 0 FROM information_schema.tables WHERE table_name = 'acct' \
-                     AND table_schema LIKE 'sterna%'";
-    until("the staging table", short_wait(), || async {
-        (job.target.query_bool(is_staged).await == Ok(true)).then_some(())
-    })
-    .await;
-    drop(lost);
-
-    let (cluster, _) = restore(&file).await;
-    assert_eq!(job.target.query_bool(is_staged).await, Ok(true));
-    cluster.sterna(&["resume", "-j", "shop"]).ok().await;
-    job.until_replicating().await;
-    assert_eq!(job.target.query_bool(is_staged).await, Ok(false));
-    let later = dir.file("later");
-    save(&cluster, &later).await;
-    assert!(!has_abandoned_children(&later));
-    if kind == Kind::Postgres {
-        let one =
-            "SELECT count(*) = 1 FROM pg_replication_slots WHERE database = current_database()";
-        assert_eq!(job.source.query_bool(one).await, Ok(true));
-    }
-    job.finish(&cluster).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn resuming_removes_the_remains_of_a_later_reload_on_postgres() {
-    Box::pin(assert_remains_of_a_later_reload_are_removed(Kind::Postgres)).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn resuming_removes_the_remains_of_a_later_reload_on_mariadb() {
-    Box::pin(assert_remains_of_a_later_reload_are_removed(Kind::Mariadb)).await;
 }

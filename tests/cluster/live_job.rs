@@ -1,10 +1,11 @@
-//! A CDC job named `shop` whose source is written to.
+//! A CDC job named `shop` whose source is written to, and snapshots of its cluster.
 
 use serde_json::Value;
 use test_support::oracle::row_diff;
 use test_support::processes::cluster::Cluster;
 use test_support::processes::sterna_command::short_wait;
 use test_support::test_env::{Database, Kind, TestEnv};
+use test_support::wait::until;
 use test_support::workload::{Workload, WorkloadOptions, populate, wait_replicated};
 
 pub struct LiveJob {
@@ -76,4 +77,33 @@ pub async fn cut_over(cluster: &Cluster) {
         .sterna(&["cutover", "-j", "shop", "--yes", "--wait"])
         .ok()
         .await;
+}
+
+pub async fn save(cluster: &Cluster, file: &str) {
+    cluster
+        .sterna(&["operator", "snapshot", "save", file])
+        .ok()
+        .await;
+}
+
+/// Restores `file` into a new cluster, and returns it with the status of `shop` once that job has been reconciled.
+pub async fn restore(file: &str) -> (Cluster, Value) {
+    let cluster = Box::pin(Cluster::start(1, 1)).await;
+    cluster
+        .sterna(&["operator", "snapshot", "restore", file])
+        .ok()
+        .await;
+    until("the reconciliation", short_wait(), || async {
+        let is_reconciled =
+            |event: &Value| event["event"] == "task_done" && event["kind"] == "reconcile";
+        cluster
+            .events("shop")
+            .await
+            .iter()
+            .any(is_reconciled)
+            .then_some(())
+    })
+    .await;
+    let status = cluster.status("shop").await;
+    (cluster, status)
 }

@@ -4,5 +4,8 @@
 
 mod admission;
 mod explain;
+mod formats;
 mod hidden_objects;
 mod job_files;
+mod old_clusters;
+mod restored_reloads;

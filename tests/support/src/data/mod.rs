@@ -4,3 +4,4 @@ pub mod dataset;
 pub mod fuzz;
 pub mod random_values;
 pub mod sql_literal;
+pub mod stored_fixtures;

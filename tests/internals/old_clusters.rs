@@ -9,11 +9,10 @@ use common::access::{Credentials, Role};
 use coordinator::raft::snapshot_file;
 use serde_json::Value;
 use test_support::data::dataset;
+use test_support::data::stored_fixtures::unpack_fixture;
 use test_support::oracle::{self, leftovers};
 use test_support::processes::sterna_command::{CommandOutput, Sterna, TestDir, read_lossy};
 use test_support::skip::report_skip;
-
-use super::unpack_fixture;
 
 /// The binary may be under `/tmp`, so the script opens it before mounting over that directory.
 const PREPARE_NAMESPACES: &str = r#"
