@@ -105,7 +105,7 @@ fn lifecycle_commands(first: u32, count: u32) -> Vec<Command> {
             worker,
         });
         let (lease, loaded) = (first_lease(no), load_result(no));
-        commands.push(Command::RecordPrepared { lease, loaded });
+        commands.push(Command::prepared(lease, loaded));
         let decision = common::protocol::lease::Decision::Commit;
         commands.push(Command::Decide {
             job,

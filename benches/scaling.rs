@@ -169,7 +169,7 @@ fn advance_stream(state: &mut State, mut stream: CopyStream) -> Option<CopyStrea
     let lease = stream.lease;
     if !stream.committing {
         let loaded = load_result(lease.unit);
-        fixture::apply(state, Command::RecordPrepared { lease, loaded });
+        fixture::apply(state, Command::prepared(lease, loaded));
         for command in decide_commits_and_plans(state, 1) {
             fixture::apply(state, command);
         }

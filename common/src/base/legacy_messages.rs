@@ -1,9 +1,7 @@
-//! Interprets remedies, notes and throttle reasons that earlier versions stored as plain text.
+//! Interprets the remedies that earlier versions stored, and connectors still add, as plain text.
 //!
 //! Every string here is part of a stored format and must not be reworded. No other module may
 //! inspect the wording of Sterna's own messages.
-
-use std::str::FromStr;
 
 use super::remedy::{Action, Remedy, StepKind};
 
@@ -47,15 +45,4 @@ fn split_at_resume(fix: &str) -> Option<(&str, &str)> {
         rest.strip_prefix(": ")?
     };
     Some((step.trim_end_matches([',', ';', ' ']), effect))
-}
-
-/// Whether a throttle reason names the setting `key`.
-pub fn throttle_names(reason: &str, key: &str) -> bool {
-    reason.contains(&format!(" in {key} says no"))
-}
-
-/// The first number after `subject` in a throttle reason.
-pub fn throttle_level<T: FromStr>(reason: &str, subject: &str) -> Option<T> {
-    let (_, rest) = reason.split_once(&format!("{subject} "))?;
-    rest.split([' ', ',']).find_map(|word| word.parse().ok())
 }

@@ -289,8 +289,6 @@ pub const REPAIR_ROWS: u64 = 500_000;
 /// source lacks most rows.
 pub(crate) const DELETED_ROWS_MAX: u64 = 100;
 pub(crate) const DELETED_PERCENT_MAX: u64 = 25;
-/// A job of an older version reloads a larger table without a key instead of repairing it.
-pub const STAGED_TABLE_BYTES_MAX: u64 = 4 << 30;
 /// Number of times that differing rows are rechecked before they are reported as still changing.
 /// The next constant is the delay between rechecks.
 pub const RECHECK_ROUNDS: u32 = 8;

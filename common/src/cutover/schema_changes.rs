@@ -22,7 +22,7 @@ const CHECK_NAME: &str = "definitions";
 /// Builds the `definitions` check before a cutover, from the source's schema changes since `plan`
 /// was created.
 pub fn check_schema_changes(changed: &[SchemaDifference], plan: &Plan, spec: &JobSpec) -> Check {
-    let alters = spec.drift == DriftMode::Apply && plan.strategy.syncs_tables;
+    let alters = spec.drift == DriftMode::Apply;
     let lost = schema_drift_and_failures::changes_affecting_data(changed, plan, spec);
     if !lost.is_empty() {
         let failure = schema_drift_and_failures::drift_failure(&lost, &plan.tables, spec, true);

@@ -20,7 +20,6 @@ pub fn can_translate_schema(spec: &JobSpec, plan: &Plan) -> bool {
         table.source.name == table.target.name || !spec.excludes(&table.target.full_name())
     };
     spec.drift == DriftMode::Apply
-        && plan.strategy.syncs_tables
         && is_other_product(&plan.source, &plan.target)
         && is_suitable(&plan.source)
         && is_suitable(&plan.target)

@@ -138,7 +138,7 @@ impl Plan {
         let synced = self.final_sync_tables();
         let misses_cascades = self.strategy.untraced_children.is_some();
         let cascades = Cascades::of_children(&self.tables, |it| self.log_gap(it).is_none());
-        let spools = spec.spool && self.supports_spool(spec);
+        let spools = spec.spool && self.supports_spool();
         let reverses = spec.cutover.reverse && check_reversibility(spec, self).is_none();
         let mirrors = reverses && can_mirror_schema(spec, self);
         let translates = reverses && can_translate_schema(spec, self);
@@ -161,20 +161,16 @@ impl Plan {
             .collect()
     }
 
-    /// Returns whether the job may have a spool. A file target has only one writer, and older workers
-    /// ignore the spool of a job with rules.
-    pub fn supports_spool(&self, spec: &JobSpec) -> bool {
+    /// Returns whether the job may have a spool. A file target has only one writer.
+    pub fn supports_spool(&self) -> bool {
         self.strategy.retains_log
             && !self.target.engine.facts().is_file
             && self.target.archive.is_none()
-            && (self.strategy.syncs_tables || spec.rules.is_empty())
     }
 
     /// Returns whether the job can sync the table in place and then continue to replicate it.
     pub fn can_sync(&self, spec: &JobSpec, table: &TablePlan) -> bool {
-        // An older worker would overwrite all original values of a column that it cannot compare.
-        (spec.reverse.is_none() || self.strategy.syncs_tables || !table.has_incomparable_column())
-            && self.follow != FollowMode::Off
+        self.follow != FollowMode::Off
             && !spec.source.is_archive()
             && !spec.target.is_archive()
             && !self.is_shared(table)
@@ -183,8 +179,7 @@ impl Plan {
     /// Returns whether the job syncs the table by itself once it is marked as stale. A reload does
     /// not, because its last changes are applied during the table swap.
     pub fn syncs_when_stale(&self, spec: &JobSpec, table: &TablePlan) -> bool {
-        self.strategy.syncs_tables
-            && spec.reload.is_none()
+        spec.reload.is_none()
             && self.can_sync(spec, table)
             && !self.scope(spec, table).target.is_unknown()
     }

@@ -34,9 +34,7 @@ impl Plan {
         no: TableNo,
         table: &TablePlan,
     ) -> DefinitionPolicy {
-        // Older plans do not record who created a table.
-        let is_own =
-            spec.mirrors_schema() || !self.strategy.syncs_tables || self.has_created(spec, no);
+        let is_own = spec.mirrors_schema() || self.has_created(spec, no);
         if spec.shares_tables() || spec.has_fixed_tables() {
             DefinitionPolicy::Keep
         } else if table.is_exempt_from_mirroring(spec) {

@@ -79,14 +79,14 @@ pub struct Plan {
     /// For a verification job, the differences between the target's schema and the expected one.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub schema_differences: Vec<SchemaDifference>,
-    /// Whether the job reinspects the source catalog before it finishes. False in plans of older
-    /// versions, whose Raft logs must replay with unchanged task numbers.
+    /// Whether the plan describes the source's catalog fully enough to be compared with it again. The
+    /// plans of the first release lack CHECK constraints, comments and partial indexes.
     #[serde(default)]
     pub surveyed: bool,
     /// The job reads one consistent snapshot of the source; `follow` is `Off`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub snapshot: bool,
-    #[serde(default, skip_serializing_if = "PlanStrategy::is_default")]
+    #[serde(default)]
     pub strategy: PlanStrategy,
 }
 

@@ -11,12 +11,11 @@ use crate::schema::inventory::Inventory;
 use crate::schema::log_gap::LogGap;
 use crate::schema::{Catalog, TableSchema};
 use crate::spec::group::GroupMember;
-use crate::spec::job::JobSpec;
 
 /// How a plan's work is divided into partitions and tasks.
 ///
-/// The default is the behavior of older versions. Their Raft logs name work units by number, so
-/// replaying them must create the same units.
+/// The flags `checks_columns`, `normalizes_json`, `scopes_write_blocks` and `lists_omissions` describe
+/// data that a job has stored. They are false in jobs that older versions began.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PlanStrategy {
@@ -26,14 +25,8 @@ pub struct PlanStrategy {
     /// For the primary of a server group, the selected databases that the target had at planning.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unrelated_databases: Vec<String>,
-    /// Maximum number of hash slices in which a table is compared. Without it, workers split no
-    /// comparison.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub comparison_slices: Option<u32>,
-    /// Whether tables are indexed and read back during the copy, small tables share tasks, and the
-    /// target is analyzed.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub overlaps_phases: bool,
+    /// Maximum number of hash slices in which a table is compared.
+    pub comparison_slices: u32,
     /// Whether an early read-back uses the target's page ranges even if key ranges apply.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub reads_back_by_pages: bool,
@@ -49,12 +42,6 @@ pub struct PlanStrategy {
     /// Whether a task watches the source's change log during the copy and the index builds.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub retains_log: bool,
-    /// Whether an automatic resync compares all tables before it writes, as a requested one does.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub plans_automatic_resyncs: bool,
-    /// Whether the job syncs stale tables by itself, and a sync also restores definitions.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub syncs_tables: bool,
     /// Whether a table that is only read back also has its NULL counts and its stored generated
     /// columns checked against the source.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -63,9 +50,6 @@ pub struct PlanStrategy {
     /// stores the digests.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub normalizes_json: bool,
-    /// Whether the comparison after CDC may skip the rows that neither side has changed.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub compares_changed_rows: bool,
     /// Whether write blocks and reverse replication follow the job's scope, and the active side's
     /// triggers are dropped after each cutover attempt.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -101,48 +85,13 @@ pub struct PlanStrategy {
     /// What inspection and planning found on the source. `Plan::inventory` returns the whole list.
     #[serde(skip_serializing_if = "Inventory::is_empty")]
     pub inventory: Inventory,
-    /// Whether the job keeps its inventory up to date, and requires the acceptance of omissions.
+    /// Whether planning took the inventory. Without one, a later omission cannot be told from one that
+    /// the user knew about, and needs no acceptance.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub lists_omissions: bool,
 }
 
 impl PlanStrategy {
-    /// Returns whether the job creates the views, triggers and other objects that its target lacks.
-    pub fn creates_objects(&self, spec: &JobSpec) -> bool {
-        spec.migrates_objects() || (spec.adopt && self.syncs_tables)
-    }
-
-    /// Returns the strategy of a new plan for a cluster with `slots` slots.
-    pub fn current(slots: u32) -> PlanStrategy {
-        PlanStrategy {
-            group: None,
-            comparison_slices: Some(slots.clamp(2, COMPARISON_SLICES_MAX)),
-            overlaps_phases: true,
-            plans_automatic_resyncs: true,
-            syncs_tables: true,
-            checks_columns: true,
-            normalizes_json: false,
-            compares_changed_rows: true,
-            snapshot_sessions_max: None,
-            retains_log: false,
-            reads_back_by_pages: false,
-            scopes_write_blocks: true,
-            ports_objects: false,
-            table_groups: Vec::new(),
-            copied_after: BTreeMap::new(),
-            unrelated_databases: Vec::new(),
-            assigned_log_gaps: BTreeMap::new(),
-            cutover_keys: None,
-            untraced_children: None,
-            claimed_tables: BTreeSet::new(),
-            shared_tables: BTreeSet::new(),
-            created_tables: BTreeMap::new(),
-            retired_items: BTreeMap::new(),
-            inventory: Inventory::default(),
-            lists_omissions: false,
-        }
-    }
-
     /// Returns the strategy of a new plan whose snapshot uses at most half of a server's connections.
     pub(super) fn for_catalog(catalog: &Catalog, slots: u32) -> PlanStrategy {
         let (source, target) = (&catalog.source, &catalog.target);
@@ -155,11 +104,10 @@ impl PlanStrategy {
             normalizes_json: target.archive.is_none()
                 && source.engine == target.engine
                 && target.engine.dialect().reformats_json(&target.version),
-            ..PlanStrategy::current(slots)
+            comparison_slices: slots.clamp(2, COMPARISON_SLICES_MAX),
+            checks_columns: true,
+            scopes_write_blocks: true,
+            ..PlanStrategy::default()
         }
-    }
-
-    pub(super) fn is_default(&self) -> bool {
-        *self == PlanStrategy::default()
     }
 }

@@ -15,11 +15,7 @@ use crate::spec::transform_rules::{ColumnRule, index_rules};
 impl Plan {
     /// Records what the target of table `no` loses with the definition `new`.
     pub fn record_retired_items(&mut self, no: TableNo, new: &TableSchema) {
-        let Some(old) = self
-            .tables
-            .get(no.0 as usize)
-            .filter(|_| self.strategy.syncs_tables)
-        else {
+        let Some(old) = self.tables.get(no.0 as usize) else {
             return;
         };
         let mut retired = self.strategy.retired_items.remove(&no).unwrap_or_default();
@@ -132,7 +128,7 @@ impl Plan {
     /// Returns `spec` with its rules under the names that their tables and columns have in this plan.
     pub fn with_current_names(&self, spec: &JobSpec) -> JobSpec {
         let mut spec = spec.clone();
-        if spec.rules.is_empty() || !self.strategy.syncs_tables {
+        if spec.rules.is_empty() {
             return spec;
         }
         let stated = std::mem::take(&mut spec.rules);

@@ -78,10 +78,8 @@ pub struct JobContextExtension {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RewriteStage {
-    /// Write, and return only the result, because a coordinator may be of an older version.
-    #[default]
-    Unplanned,
     /// Return a `Batch` of `Examined`, followed by the result if the part needs no writes.
+    #[default]
     Comparing,
     /// Write. If rows were saved, return a `Batch` of `Noted` and the result.
     Approved,

@@ -55,8 +55,7 @@ pub fn explain_surplus(
 /// key, whose target is an exact copy.
 pub fn is_eligible(plan: &Plan, spec: &JobSpec, table: &TablePlan) -> bool {
     let key = &table.source.primary_key;
-    plan.strategy.compares_changed_rows
-        && !matches!(plan.follow, FollowMode::Off | FollowMode::Live)
+    !matches!(plan.follow, FollowMode::Off | FollowMode::Live)
         && plan.source.engine.dialect().has_row_versions()
         && plan.source.archive.is_none()
         && plan.target.archive.is_none()

@@ -191,7 +191,7 @@ pub fn part_count(plan: &Plan, spec: &JobSpec, table: &TablePlan) -> u32 {
     let bytes = table.source.bytes_estimate;
     // An archive cannot select rows by a condition.
     let is_archived = plan.source.archive.is_some() || plan.target.archive.is_some();
-    if plan.strategy.comparison_slices.is_none() || is_archived || bytes <= spec.partition_bytes {
+    if is_archived || bytes <= spec.partition_bytes {
         return 1;
     }
     let parts = bytes.div_ceil((spec.partition_bytes / 2).max(1));

@@ -161,7 +161,7 @@ impl ComparisonSplitter<'_> {
         let columns: Vec<String> = { hashed.iter().take(WEIGHTS.len()) }
             .map(|(hash, name)| format!("{}{name}", HASH_NAMES[*hash as usize].1))
             .collect();
-        let slices = parts.min(self.plan.strategy.comparison_slices?);
+        let slices = parts.min(self.plan.strategy.comparison_slices);
         let bound = |slice: u32| KeyBound(vec![(MODULUS * slice / slices).to_string()]);
         is_hash_split(self.table, &columns).then(|| KeySample {
             columns,

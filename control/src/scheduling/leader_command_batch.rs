@@ -71,8 +71,6 @@ fn allows_lookahead(command: &Command) -> bool {
         | Command::AssignPartition { .. }
         | Command::CutPartition { .. }
         | Command::RecordPrepared { .. }
-        | Command::RecordGroupPrepared { .. }
-        | Command::RecordPreparedAt { .. }
         | Command::Decide { .. }
         | Command::RecordCommitted { .. } => true,
         Command::RecordTask { result, .. } => !matches!(result, TaskResult::Inspected(_)),

@@ -5,6 +5,7 @@ use super::planning::plan_small_job;
 use crate::state::{Command, Intent, Job, PartitionStage, Phase, State, TaskStage};
 use common::base::id::WorkerId;
 use common::base::limits::COMMANDS_PER_ENTRY_MAX;
+use common::plan::LoadSummary;
 use common::protocol::lease::Decision;
 use common::protocol::lease::WorkUnit;
 use common::protocol::messages::{Ack, WorkUnitOutcome, WorkerReport};
@@ -59,23 +60,20 @@ fn command_from_ack(state: &State, worker: WorkerId, ack: &Ack) -> Option<Comman
             if partition.epoch != lease.epoch || partition.stage.worker() != Some(worker) {
                 return None;
             }
+            let prepared = |loads: &[LoadSummary], read_until| Command::RecordPrepared {
+                lease,
+                loads: loads.to_vec(),
+                read_until,
+            };
             match (&ack.outcome, &partition.stage) {
                 (WorkUnitOutcome::Prepared(loaded), PartitionStage::Leased { .. }) => {
-                    Some(Command::RecordPrepared {
-                        lease,
-                        loaded: *loaded,
-                    })
+                    Some(prepared(&[*loaded], None))
                 }
                 (WorkUnitOutcome::PreparedGroup(loads), PartitionStage::Leased { .. }) => {
-                    let loads = loads.clone();
-                    Some(Command::RecordGroupPrepared { lease, loads })
+                    Some(prepared(loads, None))
                 }
                 (WorkUnitOutcome::PreparedAt(loads, position), PartitionStage::Leased { .. }) => {
-                    Some(Command::RecordPreparedAt {
-                        lease,
-                        loads: loads.clone(),
-                        position: position.clone(),
-                    })
+                    Some(prepared(loads, Some(position.clone())))
                 }
                 (WorkUnitOutcome::Committed(committed), _) => Some(Command::RecordCommitted {
                     lease,

@@ -83,12 +83,6 @@ pub enum Command {
         #[serde(default)]
         lift: bool,
     },
-    /// [`Command::Switch`] with the steps of older versions, whose Raft logs must replay unchanged.
-    CutOver {
-        job: JobId,
-        to: Side,
-        dry_run: bool,
-    },
     /// Start a cutover, or only run its checks.
     Switch(SwitchRequest),
     /// Record the user's confirmation that writes to the source were stopped manually.
@@ -190,19 +184,10 @@ pub enum Command {
     /// any crash or, if it is only held open, while its session lasts.
     RecordPrepared {
         lease: Lease,
-        loaded: LoadSummary,
-    },
-    /// Like `RecordPrepared`, for a group of small tables: one summary per table, in the order of
-    /// the directive.
-    RecordGroupPrepared {
-        lease: Lease,
+        /// One summary per table, in the order of the directive.
         loads: Vec<LoadSummary>,
-    },
-    /// Like `RecordGroupPrepared`, with the latest source position that the rows may reflect.
-    RecordPreparedAt {
-        lease: Lease,
-        loads: Vec<LoadSummary>,
-        position: Position,
+        /// The latest source position that the rows may reflect.
+        read_until: Option<Position>,
     },
     /// Record the decision for a prepared transaction. This is **the commit point**, and is logged
     /// before any worker is told to commit.
@@ -298,6 +283,15 @@ pub struct SwitchRequest {
 }
 
 impl Command {
+    /// Builds the command that records the prepared transaction of one table, for tests and scripts.
+    pub fn prepared(lease: Lease, loaded: LoadSummary) -> Command {
+        Command::RecordPrepared {
+            lease,
+            loads: vec![loaded],
+            read_until: None,
+        }
+    }
+
     /// Builds the command that records a finished inspection, for tests and scripts.
     pub fn inspected(lease: Lease, catalog: Catalog) -> Command {
         Command::RecordTask {

@@ -114,7 +114,6 @@ impl State {
             Command::SetIntent { job, intent } => self.request_intent(job, intent),
             Command::Operator(request) => self.apply_operator_request(request),
             Command::Complete { job, lift } => self.complete_members(job, lift),
-            Command::CutOver { job, to, dry_run } => self.start_cutover(job, to, dry_run, None),
             Command::Switch(request) => self.start_switch(request),
             Command::StoppedByHand { job } => self.confirm_manual_stop(job),
             Command::StopWrites { job, round } => self.stop_writes(job, round),
@@ -145,14 +144,8 @@ impl State {
                 self.split_partition(job, partition, kept)
             }
             Command::AssignTask { job, task, worker } => self.assign_task(job, task, worker),
-            Command::RecordPrepared { lease, loaded } => {
-                self.record_prepared(lease, &[loaded], None)
-            }
-            Command::RecordGroupPrepared { lease, loads } => {
-                self.record_prepared(lease, &loads, None)
-            }
-            Command::RecordPreparedAt { lease, loads, position } => {
-                self.record_prepared(lease, &loads, Some(position))
+            Command::RecordPrepared { lease, loads, read_until } => {
+                self.record_prepared(lease, &loads, read_until)
             }
             Command::Decide { job, partition, epoch, decision } => {
                 self.decide(job, partition, epoch, decision)

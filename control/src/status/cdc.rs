@@ -347,9 +347,7 @@ fn new_table_note(job: &Job, table: &str) -> String {
         None => "is not copied".to_owned(),
     };
     let command = job.retry_reload_action(table).render(RunMode::Cluster);
-    let remedy = if job.spec.shares_tables() && !job.syncs_tables() {
-        "copy it with a separate job".to_owned()
-    } else if let Some(failure) = job.not_reloaded.get(table) {
+    let remedy = if let Some(failure) = job.not_reloaded.get(table) {
         format!("{}, then run `{command}`", reload_advice(table, failure))
     } else if job.spec.drift == DriftMode::Apply {
         "the job will copy it automatically".to_owned()

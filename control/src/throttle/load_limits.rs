@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 
 use common::base::id::Millis;
-use common::base::legacy_messages;
 use common::throttle::{Kind, ThrottleReason, ThrottleRecord};
 use common::throttle::{MetricValue, ThrottleSettings, format_duration_ms};
 use common::throttle::{PollResult, ThrottleCheck};
@@ -125,28 +124,9 @@ impl LoadReadings {
 
 /// The measurement of `subject` that an earlier leader recorded in `reason`.
 fn recorded_answer(reason: &ThrottleReason, subject: &ThrottleCheck) -> Option<PollResult> {
-    if !reason.measurements.is_empty() {
-        let found = reason
-            .measurements
-            .iter()
-            .find(|(measured, _)| measured == subject);
-        return found.map(|(_, answer)| answer.clone());
-    }
-    let level =
-        |name: &str| legacy_messages::throttle_level(&reason.what, name).map(PollResult::Level);
-    let refusal = |key: &str| {
-        legacy_messages::throttle_names(&reason.what, key)
-            .then(|| PollResult::No("last known result".to_owned()))
-    };
-    match (reason.reason, subject) {
-        (Kind::CriticalLoad | Kind::MaxLoad, ThrottleCheck::Load { end, name }) => {
-            level(&format!("{end}: {name}"))
-        }
-        (Kind::ReplicaLag, ThrottleCheck::Lag { replica }) => level(replica),
-        (Kind::Check, ThrottleCheck::Http) => refusal("throttle.http"),
-        (Kind::Check, ThrottleCheck::Command) => refusal("throttle.command"),
-        _ => None,
-    }
+    let mut measurements = reason.measurements.iter();
+    let (_, answer) = measurements.find(|(measured, _)| measured == subject)?;
+    Some(answer.clone())
 }
 
 impl LoadAssessment {
@@ -266,28 +246,24 @@ mod tests {
     }
 
     #[test]
-    fn a_new_leader_restores_typed_and_legacy_measurements() {
+    fn a_new_leader_restores_the_measurements() {
         let measured = vec![(source_metric("Threads_running"), metric_result(61))];
-        for (what, measurements) in [
-            ("", measured.clone()),
-            ("source: Threads_running 61 of 60", Vec::new()),
-        ] {
-            let reason = ThrottleReason {
-                reason: Kind::MaxLoad,
-                what: what.to_owned(),
-                since_ms: Millis(0),
-                pauses: false,
-                measurements,
-            };
-            let known = ThrottleRecord {
-                reasons: vec![reason],
-                noted_at: Millis(0),
-            };
-            let mut figures = LoadReadings::default();
-            figures.go_on(Millis(1), &settings(), &known);
-            let pressure = figures.press(Millis(2), &settings());
-            assert_eq!(pressure.measurements[&Kind::MaxLoad], measured);
-        }
+
+        let reason = ThrottleReason {
+            reason: Kind::MaxLoad,
+            what: String::new(),
+            since_ms: Millis(0),
+            pauses: false,
+            measurements: measured.clone(),
+        };
+        let known = ThrottleRecord {
+            reasons: vec![reason],
+            noted_at: Millis(0),
+        };
+        let mut figures = LoadReadings::default();
+        figures.go_on(Millis(1), &settings(), &known);
+        let pressure = figures.press(Millis(2), &settings());
+        assert_eq!(pressure.measurements[&Kind::MaxLoad], measured);
     }
 
     #[test]

@@ -199,7 +199,7 @@ impl World {
                 ) => self.apply(Command::RecordCommitted { lease, committed }),
                 (WorkOrder::Prepare { .. }, WorkUnit::Partition(no)) => {
                     let loaded = ClusterModel::load_result(no);
-                    self.apply(Command::RecordPrepared { lease, loaded });
+                    self.apply(Command::prepared(lease, loaded));
                 }
                 _ => self.apply(Command::RecordCommitted {
                     lease,

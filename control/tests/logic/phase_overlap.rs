@@ -79,10 +79,7 @@ impl Run {
             for (lease, stage) in self.model.leased_partitions() {
                 let report = match (lease.unit, stage) {
                     (WorkUnit::Partition(no), PartitionStage::Leased { .. }) => {
-                        Command::RecordPrepared {
-                            lease,
-                            loaded: ClusterModel::load_result(no),
-                        }
+                        Command::prepared(lease, ClusterModel::load_result(no))
                     }
                     _ => Command::RecordCommitted {
                         lease,

@@ -171,10 +171,7 @@ fn command_for_event(model: &ClusterModel, what: ClusterEvent) -> Option<Command
             let WorkUnit::Partition(no) = lease.unit else {
                 return None;
             };
-            Command::RecordPrepared {
-                lease,
-                loaded: ClusterModel::load_result(no),
-            }
+            Command::prepared(lease, ClusterModel::load_result(no))
         }
         ClusterEvent::Committed(n) => {
             let (lease, stage) = pick(&model.leased_partitions(), n)?;
@@ -257,7 +254,7 @@ fn assert_stale_acks_ignored(model: &mut ClusterModel, n: usize, back: u32) {
     let loaded = ClusterModel::load_result(common::base::id::PartitionNo(no));
     let failure = Failure::new(Code::Internal, "late");
     for command in [
-        Command::RecordPrepared { lease, loaded },
+        Command::prepared(lease, loaded),
         Command::RecordCommitted {
             lease,
             committed: stale,
@@ -337,7 +334,7 @@ fn acknowledge_all_work(model: &mut ClusterModel) {
                 lease,
                 committed: decided.txn,
             },
-            PartitionStage::Leased { .. } => Command::RecordPrepared { lease, loaded },
+            PartitionStage::Leased { .. } => Command::prepared(lease, loaded),
             PartitionStage::Committing { decided, .. } => Command::RecordCommitted {
                 lease,
                 committed: decided.txn,

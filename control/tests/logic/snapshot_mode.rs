@@ -233,9 +233,10 @@ impl SnapshotWorld {
             digest: digest(*version),
         }));
         self.prepared.insert((no, lease.epoch), rows);
-        Some(match loads[..] {
-            [loaded] => Command::RecordPrepared { lease, loaded },
-            _ => Command::RecordGroupPrepared { lease, loads },
+        Some(Command::RecordPrepared {
+            lease,
+            loads,
+            read_until: None,
         })
     }
 

@@ -28,10 +28,7 @@ fn start_indexing(model: &mut ClusterModel) -> Vec<Lease> {
         for (lease, stage) in model.leased_partitions() {
             let command = match (lease.unit, stage) {
                 (WorkUnit::Partition(no), PartitionStage::Leased { .. }) => {
-                    Command::RecordPrepared {
-                        lease,
-                        loaded: ClusterModel::load_result(no),
-                    }
+                    Command::prepared(lease, ClusterModel::load_result(no))
                 }
                 _ => Command::RecordCommitted {
                     lease,

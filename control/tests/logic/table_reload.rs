@@ -114,7 +114,7 @@ impl ReloadCluster {
             }
             WorkOrder::Prepare { spec, .. } => {
                 let loaded = ClusterModel::load_result(spec.partition);
-                Command::RecordPrepared { lease, loaded }
+                Command::prepared(lease, loaded)
             }
             WorkOrder::PrepareGroup { .. } => unreachable!("the job has too few tables for groups"),
             WorkOrder::Commit => Command::RecordCommitted {

@@ -157,7 +157,7 @@ fn run_to_end(model: &mut ClusterModel, mut change: impl FnMut(&TaskKind, &mut T
             };
             let (loaded, committed) = (ClusterModel::load_result(no), lease.epoch);
             let command = match stage {
-                PartitionStage::Leased { .. } => Command::RecordPrepared { lease, loaded },
+                PartitionStage::Leased { .. } => Command::prepared(lease, loaded),
                 _ => Command::RecordCommitted { lease, committed },
             };
             model.apply(command).expect("taken");
@@ -190,9 +190,7 @@ fn run_script(text: &str) -> String {
 fn run_command(slot: &mut Option<ClusterModel>, command: &str) -> Vec<String> {
     let words: Vec<&str> = command.split_whitespace().collect();
     if words[0] == "cluster" {
-        let model = slot.insert(ClusterModel::new(words[1] == "durable"));
-        // The scripts pin the task numbers in the Raft logs of released versions.
-        model.sequential_phases = true;
+        *slot = Some(ClusterModel::new(words[1] == "durable"));
         return Vec::new();
     }
     let model = slot
@@ -235,14 +233,8 @@ fn run_command(slot: &mut Option<ClusterModel>, command: &str) -> Vec<String> {
             model.view.now = model.view.now.plus(ms.parse().expect("a number"));
             Vec::new()
         }
-        ["turn"] => model.tick().iter().map(format_command).collect(),
-        ["turns"] => {
-            let ticks = std::iter::from_fn(|| Some(model.tick()).filter(|tick| !tick.is_empty()));
-            ticks
-                .flatten()
-                .map(|command| format_command(&command))
-                .collect()
-        }
+        ["turn"] => run_tick(model).unwrap_or_default(),
+        ["turns"] => std::iter::from_fn(|| run_tick(model)).flatten().collect(),
         ["directives", worker] => format_directives(&model.state, WorkerId(parse_id(worker))),
         ["state"] => format_state(&model.state),
         words => {
@@ -252,11 +244,31 @@ fn run_command(slot: &mut Option<ClusterModel>, command: &str) -> Vec<String> {
     }
 }
 
+/// Runs one leader tick and returns its commands, or `None` if the leader is idle. The optional
+/// `Analyze` tasks fail at once and are not shown, which leaves gaps in the task numbers;
+/// `phase_overlap.rs` tests them and the early work that follows them.
+fn run_tick(model: &mut ClusterModel) -> Option<Vec<String>> {
+    let mut commands = Some(model.tick()).filter(|commands| !commands.is_empty())?;
+    for (lease, kind) in model.running_tasks() {
+        if matches!(kind.first_member(), TaskKind::Analyze { .. }) {
+            commands.retain(|command| {
+                !matches!(command, Command::AssignTask { task, .. } if lease.unit == WorkUnit::Task(*task))
+            });
+            let failed = Command::RecordFailed {
+                lease,
+                class: ErrorClass::Permanent,
+                failure: Failure::new(Code::TargetRejected, "no statistics"),
+            };
+            model.apply(failed).expect("the lease is current");
+        }
+    }
+    Some(commands.iter().map(format_command).collect())
+}
+
 /// Handles script commands that configure the source's change log or the spec of the next job.
 fn configure_job(model: &mut ClusterModel, words: &[&str]) {
     match words {
         ["log", "usable"] => model.log = Some(common::cdc::CdcAvailability::Usable),
-        ["log", "older"] => model.legacy_plans = true,
         ["follow", "live"] => model.configure = |spec| spec.follow = FollowMode::Live,
         ["follow", "from"] => {
             model.configure = |spec| {
@@ -287,7 +299,7 @@ fn parse_command(model: &ClusterModel, words: &[&str]) -> Command {
         ["prepared", partition, epoch] => {
             let lease = model.partition_lease(parse_id(partition), parse_id(epoch));
             let loaded = ClusterModel::load_result(PartitionNo(parse_id(partition)));
-            Command::RecordPrepared { lease, loaded }
+            Command::prepared(lease, loaded)
         }
         ["committed", partition, epoch, "of", committed] => {
             let lease = model.partition_lease(parse_id(partition), parse_id(epoch));

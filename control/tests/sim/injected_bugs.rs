@@ -156,7 +156,7 @@ impl BugSet {
                     ..ack.lease
                 };
                 let loaded = *loaded;
-                commands.push(Command::RecordPrepared { lease, loaded });
+                commands.push(Command::prepared(lease, loaded));
             }
         }
         commands

@@ -7,7 +7,7 @@ use common::base::id::{JobId, JobUid, Millis, PartitionNo, TableNo, TaskNo, Work
 use common::base::limits::Limits;
 use common::cdc::{CdcAvailability, Checkpoint, LogOrder, Position, StartPosition};
 use common::cutover::CutoverOperation;
-use common::plan::LoadSummary;
+use common::plan::{LoadSummary, Plan};
 use common::protocol::lease::Decision;
 use common::protocol::lease::{Epoch, Lease, WorkUnit};
 use common::protocol::messages::WorkerHello;
@@ -45,10 +45,8 @@ pub struct ClusterModel {
     pub log_end: u64,
     /// Tables that have changed on the source.
     pub changed_tables: Vec<u32>,
-    /// Whether plans are created as an older Sterna version would create them.
-    pub legacy_plans: bool,
-    /// Whether plans have no early work, task batches or statistics.
-    pub sequential_phases: bool,
+    /// Adjusts each plan before it is adopted.
+    pub adjust_plan: fn(&mut Plan),
     /// Tables whose partitions are copied in one transaction.
     pub table_groups: Vec<Vec<TableNo>>,
 }
@@ -70,8 +68,7 @@ impl ClusterModel {
             configure: |_| {},
             log_end: 1,
             changed_tables: Vec::new(),
-            legacy_plans: false,
-            sequential_phases: false,
+            adjust_plan: |_| {},
             table_groups: Vec::new(),
         }
     }
@@ -163,20 +160,10 @@ impl ClusterModel {
     pub fn tick(&mut self) -> Vec<Command> {
         let mut commands = schedule(&self.state, &self.view, &self.limits);
         commands.extend(decide_commits_and_plans(&self.state, 42));
-        for command in commands.iter_mut().filter(|_| self.legacy_plans) {
-            if let Command::AdoptPlan { plan, .. } = command {
-                plan.surveyed = false;
-                plan.strategy = Default::default();
-            }
-        }
         for command in &mut commands {
             if let Command::AdoptPlan { plan, .. } = command {
                 plan.strategy.table_groups.clone_from(&self.table_groups);
-            }
-        }
-        for command in commands.iter_mut().filter(|_| self.sequential_phases) {
-            if let Command::AdoptPlan { plan, .. } = command {
-                plan.strategy.overlaps_phases = false;
+                (self.adjust_plan)(plan);
             }
         }
         for command in commands.clone() {

@@ -1,8 +1,12 @@
 //! Converts format 1, which the releases up to 0.2 wrote, to format 2.
 
+use super::format1_scheduling;
 use crate::document::{Document, Edit};
 
 pub(super) fn migrate(state: &mut Document) {
     // The job of a partly logged plan still has its catalog, and is planned again.
     state.take_field("staged_plans");
+    for job in state.field("jobs").map(Edit::items).unwrap_or_default() {
+        format1_scheduling::migrate_job(job);
+    }
 }

@@ -18,7 +18,6 @@ use std::time::Duration;
 use common::base::error_code::{Code, ErrorClass};
 use common::base::fault_injection::Fault;
 use common::cdc::FollowMode;
-use common::cutover::CutoverOperation;
 use common::plan::Plan;
 use common::protocol::messages::{Directive, WorkOrder, WorkUnitOutcome};
 use common::protocol::task::{TaskKind, TaskResult};
@@ -352,27 +351,13 @@ async fn context_for_task(
     pins: &ServerPins,
 ) -> Result<Arc<LoadedJob>> {
     match task {
-        // If the target is unreachable, use the tables of the original plan.
-        TaskKind::Cutover(step)
-            if matches!(step.act, CutoverOperation::Lift { .. }) && !is_plan_revised(&job) =>
-        {
-            Ok(with_altered_tables(Arc::clone(&job), shared, pins)
-                .await
-                .unwrap_or(job))
-        }
-        task if task.first_member().table().is_some() && is_plan_revised(&job) => {
-            Ok(with_staging_tables(job))
-        }
+        // The plan includes the tables that finished CDC tasks altered.
+        task if task.first_member().table().is_some() => Ok(with_staging_tables(job)),
         // After a cutover, the plan is newer than the checkpoint of the original replication.
-        TaskKind::Cutover(step) if !step.is_first && is_plan_revised(&job) => Ok(job),
+        TaskKind::Cutover(step) if !step.is_first => Ok(job),
         task if runs_after_cdc(task) => with_altered_tables(job, shared, pins).await,
         _ => Ok(with_staging_tables(job)),
     }
-}
-
-/// Returns whether the plan includes the tables that finished CDC tasks altered.
-fn is_plan_revised(job: &LoadedJob) -> bool {
-    job.plan.iter().any(|plan| plan.strategy.overlaps_phases)
 }
 
 /// Redirects the plan of a reload job to its staging tables. Other jobs are returned unchanged.
@@ -420,12 +405,9 @@ fn runs_after_cdc(kind: &TaskKind) -> bool {
     }
     matches!(
         kind,
-        TaskKind::Index { .. }
-            | TaskKind::ForeignKeys { .. }
-            | TaskKind::Drop { .. }
+        TaskKind::Drop { .. }
             | TaskKind::Objects
             | TaskKind::CompareViews { .. }
-            | TaskKind::Verify { .. }
             | TaskKind::Catalogue { .. }
             | TaskKind::Resync(_)
     )

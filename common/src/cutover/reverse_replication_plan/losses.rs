@@ -44,10 +44,7 @@ pub(super) fn reverse_acceptances(
     plan: &Plan,
     tables: &[&TablePlan],
 ) -> Vec<LossAcceptance> {
-    // The Raft logs of older versions expect a job without these acceptances.
-    let is_carried = |it: &LossAcceptance| {
-        plan.strategy.syncs_tables && it.loss == Loss::NumberRange && !it.is_implied()
-    };
+    let is_carried = |it: &LossAcceptance| it.loss == Loss::NumberRange && !it.is_implied();
     let carried =
         Vec::from_iter(
             spec.accept

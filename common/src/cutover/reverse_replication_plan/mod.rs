@@ -55,8 +55,7 @@ pub fn can_mirror_schema(spec: &JobSpec, plan: &Plan) -> bool {
             table.allows_mirroring()
                 && (table.rule.is_none() || !spec.excludes(&table.target.full_name()))
         };
-        plan.strategy.syncs_tables
-            && spec.source_encoding.is_none()
+        spec.source_encoding.is_none()
             && is_same_engine(plan)
             && plan.tables.iter().all(is_replicable)
     };
@@ -64,7 +63,6 @@ pub fn can_mirror_schema(spec: &JobSpec, plan: &Plan) -> bool {
         && !moves_schema
         && plan.source.folds_names == plan.target.folds_names;
     has_same_names
-        && plan.strategy.overlaps_phases
         && !spec.shares_tables()
         && !spec.is_sharded()
         && has_same_values
@@ -95,9 +93,7 @@ pub fn failback_obstacles(spec: &JobSpec, plan: &Plan) -> Vec<String> {
     let mut obstacles = Vec::new();
     for table in &plan.tables {
         let changes = irreversible_changes(table, plan);
-        // The Raft logs of older versions expect the refusal.
-        let is_excluded = || plan.strategy.syncs_tables && spec.excludes(&table.source.full_name());
-        if !changes.is_empty() && !is_excluded() {
+        if !changes.is_empty() && !spec.excludes(&table.source.full_name()) {
             obstacles.extend(changes);
         }
     }
@@ -301,7 +297,7 @@ fn restrict_spec(stream: &mut JobSpec, plan: &Plan, tables: &[&TablePlan]) {
     stream
         .rules
         .retain(|rule| rule.is_shard_rule() || names.contains(&rule.table));
-    if plan.strategy.syncs_tables && !stream.accept.is_empty() {
+    if !stream.accept.is_empty() {
         for table in tables {
             table.carry_losses(
                 stream,

@@ -200,23 +200,6 @@ fn an_excluded_table_is_no_obstacle() {
 }
 
 #[test]
-fn jobs_of_older_versions_replay_unchanged() {
-    let mut spec = renaming_job(Engine::Mysql, Engine::Postgres);
-    spec.rules[0].column_mut("name").drop = true;
-    spec.accept = vec!["number-range:*".parse().expect("valid")];
-    let mut plan = customer_plan(&spec);
-    plan.strategy.syncs_tables = false;
-    let reverse = ReverseReplication::new(JobId(1), 1, Side::Source);
-    assert!(
-        replication_job_spec(&spec, &plan, |_| true, reverse)
-            .accept
-            .is_empty()
-    );
-    spec.exclude.push("customer".to_owned());
-    assert!(check_reversibility(&spec, &plan).is_some());
-}
-
-#[test]
 fn reverse_rounding_follows_renames() {
     let mut spec = renaming_job(Engine::Mysql, Engine::Postgres);
     spec.rules[0].column_mut("seen").cast = Some("timestamp(6)".to_owned());

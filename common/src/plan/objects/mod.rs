@@ -100,7 +100,7 @@ pub(super) fn plan_objects(
         .map(|table| (&table.source, exists(&table.target)));
     let sources = source_objects(plan, spec, objects, tables);
     plan.ported = sources.into_iter().map(PortedObject::planned).collect();
-    plan.strategy.ports_objects = plan.strategy.creates_objects(spec);
+    plan.strategy.ports_objects = spec.creates_objects();
     let Porting { steps, mut omitted } = port_objects(plan, spec);
     for step in steps {
         let adopted = "the job creates no objects on a target that was loaded separately";

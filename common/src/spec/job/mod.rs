@@ -538,6 +538,11 @@ impl JobSpec {
         !self.has_rows() || self.reverses_ddl()
     }
 
+    /// Returns whether the job creates the views, triggers and other objects that its target lacks.
+    pub fn creates_objects(&self) -> bool {
+        self.migrates_objects() || self.adopt
+    }
+
     /// Returns the rule for a source table, if any.
     pub fn rule_of(&self, source: &TableSchema) -> Option<&TableRule> {
         let name = source.full_name();

@@ -102,7 +102,7 @@ impl State {
             }
         }
         let job = self.existing_job(id);
-        let Some(plan) = job.plan.as_mut().filter(|it| it.strategy.syncs_tables) else {
+        let Some(plan) = &mut job.plan else {
             return;
         };
         let added = std::mem::take(&mut job.alterations.joining);
@@ -125,7 +125,7 @@ impl State {
         let is_addition = reload.spec.staging().is_none() || reload.spec.has_added_tables;
         let added = reload.plan.clone().filter(|_| is_addition);
         let job = self.existing_job(id);
-        let (true, Some(added), Some(plan)) = (job.syncs_tables(), added, &mut job.plan) else {
+        let (Some(added), Some(plan)) = (added, &mut job.plan) else {
             return;
         };
         let plan = Arc::make_mut(plan);
@@ -144,7 +144,7 @@ impl State {
 impl Job {
     /// Returns the names of the tables matching `patterns` that a reload rewrites in place.
     fn kept_tables_matching(&self, patterns: &[String]) -> BTreeSet<String> {
-        let Some(plan) = self.plan.as_ref().filter(|_| self.syncs_tables()) else {
+        let Some(plan) = &self.plan else {
             return BTreeSet::new();
         };
         let kept = self.skipped_tables().filter(|no| {
@@ -177,14 +177,14 @@ impl Job {
         patterns
             .iter()
             .cloned()
-            .partition(|it| self.syncs_tables() && new.contains(it))
+            .partition(|pattern| self.plan.is_some() && new.contains(pattern))
     }
 
     /// Returns whether the rules of `spec` only add row filters for tables that are not planned yet.
     pub(crate) fn only_filters_added_tables(&self, spec: &JobSpec) -> bool {
         let (old, planned) = (&self.spec.rules, self.planned_tables_matching(&[]));
         let mut added = spec.rules.iter().filter(|rule| !old.contains(rule));
-        self.syncs_tables()
+        self.plan.is_some()
             && self.spec.has_filters()
             && spec.include != self.spec.include
             && old.iter().all(|rule| spec.rules.contains(rule))

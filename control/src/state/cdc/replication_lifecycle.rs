@@ -223,8 +223,8 @@ impl Job {
         }
     }
 
-    /// Returns whether replication can resume after the job's objects were created. A job of an
-    /// older version cannot remove its triggers again.
+    /// Returns whether replication can resume after the job's objects were created. A job of the
+    /// first release cannot remove its triggers again.
     pub(crate) fn can_resume_cdc(&self) -> bool {
         let is_live = |plan: &&Arc<Plan>| plan.follow == FollowMode::Live;
         let plan = self.plan.as_ref().filter(is_live);
@@ -333,15 +333,9 @@ impl Job {
         let swapped = { self.live_tasks() }.any(|task| matches!(task.kind, TaskKind::Join(_)));
         let altered =
             { self.followed.as_ref() }.is_some_and(|checkpoint| !checkpoint.altered.is_empty());
-        let may_have_new = altered
-            && !self.has_legacy_plan()
-            && self
-                .plan
-                .iter()
-                .any(|plan| plan.strategy.creates_objects(&self.spec));
+        let may_have_new = altered && !self.has_legacy_plan() && self.spec.creates_objects();
         // The foreign keys were waiting for a table that has been dropped, excluded or synced.
-        let has_synced = self.syncs_tables() && self.resync.is_some();
-        let waited = (has_synced || !self.apart.aside.is_empty())
+        let waited = (self.resync.is_some() || !self.apart.aside.is_empty())
             && !self.spec.has_rows()
             && !self.spec.target.is_archive();
         let Some(plan) = self
@@ -366,10 +360,7 @@ impl Job {
 
     /// Adds the tasks that create non-table objects, unless the job only applies changes.
     pub(crate) fn add_final_objects(&mut self) -> bool {
-        self.plan
-            .iter()
-            .any(|plan| plan.strategy.creates_objects(&self.spec))
-            && self.add_objects()
+        self.spec.creates_objects() && self.add_objects()
     }
 
     fn has_follow(&self, to: CdcStopPoint) -> bool {
@@ -401,7 +392,7 @@ impl Job {
         }
     }
 
-    /// Returns whether the plan is from an older Sterna version; see [`Plan::surveyed`].
+    /// Returns whether the plan is from the first release; see [`Plan::surveyed`].
     pub(crate) fn has_legacy_plan(&self) -> bool {
         self.plan.as_ref().is_some_and(|plan| !plan.surveyed)
     }
@@ -440,7 +431,7 @@ impl Job {
         let known = self.followed.replace(checkpoint).unwrap_or_default();
         self.revise_plan_tables();
         self.record_unverified_tables(&known.schema_changes);
-        if !departed.is_empty() && self.syncs_tables() && self.spec.drift == DriftMode::Apply {
+        if !departed.is_empty() && self.spec.drift == DriftMode::Apply {
             for name in &departed - &self.planned_tables_matching(&[]) {
                 self.record_reload_event(ReloadEvent::Vanished(&name));
             }

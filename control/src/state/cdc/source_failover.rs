@@ -84,11 +84,7 @@ impl State {
 
     pub(crate) fn invalidate_verifications(&mut self, id: JobId) {
         let now = self.now;
-        let job = self.existing_job(id);
-        // The logs of older versions must replay to the same cutover decisions.
-        if job.syncs_tables() {
-            job.failover.doubted_at = Some(now);
-        }
+        self.existing_job(id).failover.doubted_at = Some(now);
     }
 
     /// Accepts another target server if `failure` reports one.
@@ -100,10 +96,8 @@ impl State {
         job.accept_new_target(failure);
         // The earlier phases build all indexes again when they restart.
         let has_finished_work = job.effective_phase() >= Phase::Following || job.resync.is_some();
-        job.sync_queue.has_new_target |= failure.code == Code::TargetOther
-            && job.syncs_tables()
-            && job.is_followed()
-            && has_finished_work;
+        job.sync_queue.has_new_target |=
+            failure.code == Code::TargetOther && job.is_followed() && has_finished_work;
         if failure.code == Code::TargetOther && job.is_resyncing() && !job.awaits_source() {
             self.repeat_sync(id);
         }
@@ -161,7 +155,7 @@ impl Job {
         let resyncs = self.spec.auto_resync && self.can_resync() && !self.is_starting_resync();
         // A running sync cannot start again before the new source is accepted.
         let is_sync_held = self.failover.cause.is_some() && self.is_resyncing();
-        self.syncs_tables()
+        self.plan.is_some()
             && self.spec.purpose.is_migration()
             && !resyncs
             && !is_sync_held

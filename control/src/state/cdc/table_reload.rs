@@ -206,8 +206,7 @@ impl State {
     fn catch_up_reload(&mut self, id: JobId) {
         let now = self.now;
         let job = self.existing_job(id);
-        let mut suspended = job.apart.aside.values().filter(|_| job.syncs_tables());
-        if let Some(suspension) = suspended.next() {
+        if let Some(suspension) = job.apart.aside.values().next() {
             // A sync has found the table altered, so its copy must not be swapped in.
             let failure = Failure::new(Code::SchemaDrift, suspension.why.clone());
             return self.fail(id, failure);
@@ -313,7 +312,7 @@ impl State {
     fn record_unmatched_patterns(&mut self, id: JobId, by: &str, patterns: &[String]) {
         let job = self.existing_job(id);
         let patterns = job.unknown_patterns(patterns);
-        if patterns.is_empty() || !job.syncs_tables() || job.alterations.has_vanished_table {
+        if patterns.is_empty() || job.alterations.has_vanished_table {
             return;
         }
         let failure = Job::unmatched_patterns_failure(&patterns);
@@ -365,7 +364,7 @@ impl State {
             job.mark_dropped_on_source(&patterns, &[]);
         }
         // In a live job, the limit applies to one definition, so that it outlasts any deployment.
-        if let Some(hash) = planned.filter(|_| job.syncs_tables() && !job.should_finish())
+        if let Some(hash) = planned.filter(|_| !job.should_finish())
             && std::mem::replace(&mut job.alterations.failed_definitions, hash) != hash
         {
             job.reloads_failed = 0;
@@ -460,7 +459,7 @@ impl State {
 
 /// Refuses a reload whose swap would fail, and so leave its tables suspended.
 fn refuse_exempt_tables(job: &Job, patterns: &[String]) -> Result<(), Rejected> {
-    let Some(plan) = job.plan.as_ref().filter(|_| job.syncs_tables()) else {
+    let Some(plan) = &job.plan else {
         return Ok(());
     };
     let names = job.planned_tables_matching(patterns);

@@ -175,12 +175,10 @@ pub struct CutoverAttempt {
     /// For a dry run, the most recent real attempt.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last: Option<Box<CutoverAttempt>>,
-    /// `None` for an attempt that an older version started, which has fewer tasks.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub switch: Option<SwitchProgress>,
+    pub switch: SwitchProgress,
 }
 
-/// The options and intermediate results of an attempt started by `Command::Switch`.
+/// The options and intermediate results of an attempt.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SwitchProgress {
     pub without_reverse: bool,
@@ -215,17 +213,7 @@ impl CutoverAttempt {
             failure: None,
             once_more: Vec::new(),
             last: None,
-            switch: None,
+            switch: SwitchProgress::default(),
         }
-    }
-
-    pub(super) fn is_legacy(&self) -> bool {
-        self.switch.is_none()
-    }
-
-    pub(super) fn is_without_reverse(&self) -> bool {
-        self.switch
-            .as_ref()
-            .is_some_and(|switch| switch.without_reverse)
     }
 }

@@ -42,8 +42,8 @@ impl Job {
     /// unable to write all along, and must be resumed even if `next` is rolled back.
     pub(super) fn hand_over_attempt(&mut self, next: &mut CutoverAttempt) {
         let stopped_at = self.cutover.as_deref().and_then(|before| before.stopped_at);
-        if let (Some(switch), Some(stopped_at)) = (&mut next.switch, stopped_at) {
-            switch.blocked_ms = next.asked_at.since(stopped_at);
+        if let Some(stopped_at) = stopped_at {
+            next.switch.blocked_ms = next.asked_at.since(stopped_at);
         }
         if self.has_paused_clients() {
             let (hook, authority) = (HookKind::Release, self.authority);

@@ -82,7 +82,7 @@ impl State {
         id: JobId,
         to: Side,
         dry_run: bool,
-        switch: Option<SwitchProgress>,
+        switch: SwitchProgress,
     ) -> Result<Applied, Rejected> {
         self.job_mut(id)?;
         let members = self.members_with(id);
@@ -106,7 +106,7 @@ impl State {
             if let Some(what) = self.describe_partial_opening(id) {
                 return Err(wrong_state(what));
             }
-            if switch.is_none() || dry_run || !jobs().any(Job::has_failing_hook) {
+            if dry_run || !jobs().any(Job::has_failing_hook) {
                 return Err(super::already_in_progress(active, dry_run));
             }
         }
@@ -230,7 +230,7 @@ impl State {
     pub(super) fn is_group_armed(&self, id: JobId) -> bool {
         self.members_with(id).into_iter().all(|id| {
             self.jobs[&id].cutover.as_deref().is_some_and(|attempt| {
-                attempt.switch.as_ref().is_some_and(|it| it.is_armed)
+                attempt.switch.is_armed
                     || (attempt.step == CutoverStep::Arming && self.idle_attempt(id).is_some())
             })
         })
@@ -299,10 +299,7 @@ impl State {
     /// Returns the job's step, and whether the first half of `Arming` is done.
     fn cutover_stage(&self, id: JobId) -> Option<(CutoverStep, bool)> {
         let attempt = self.jobs[&id].cutover.as_deref()?;
-        Some((
-            attempt.step,
-            attempt.switch.as_ref().is_some_and(|it| it.is_armed),
-        ))
+        Some((attempt.step, attempt.switch.is_armed))
     }
 
     /// Calls the `release` hook for a member that has reopened its old side, if the primary cannot reopen

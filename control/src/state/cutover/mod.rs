@@ -43,7 +43,7 @@ impl State {
             without_reverse: request.without_reverse,
             ..SwitchProgress::default()
         };
-        self.start_cutover(request.job, request.to, request.dry_run, Some(progress))
+        self.start_cutover(request.job, request.to, request.dry_run, progress)
     }
 
     /// Starts the attempt of one job. It replaces an attempt that is still in progress.
@@ -53,7 +53,7 @@ impl State {
         round: u32,
         to: Side,
         dry_run: bool,
-        switch: Option<SwitchProgress>,
+        switch: SwitchProgress,
     ) -> Result<Applied, Rejected> {
         let job = self.job_mut(id)?;
         let before = job.cutover.as_deref();
@@ -69,10 +69,10 @@ impl State {
         let mut attempt = CutoverAttempt {
             dry_run,
             last: last.filter(|_| dry_run),
-            switch: switch.map(|switch| SwitchProgress {
+            switch: SwitchProgress {
                 mirrored: self.jobs[&stream].spec.reverses_ddl(),
                 ..switch
-            }),
+            },
             ..CutoverAttempt::new(round, to, stream, self.now)
         };
         let irreversible = self.jobs[&id].irreversibility_check(&attempt);
@@ -369,7 +369,7 @@ impl Job {
 
     /// Returns whether the attempt must set up reverse replication.
     fn needs_reverse(&self, attempt: &CutoverAttempt) -> bool {
-        self.spec.cutover.reverse && !attempt.is_without_reverse()
+        self.spec.cutover.reverse && !attempt.switch.without_reverse
     }
 
     fn check_cutover_allowed(&self, to: Side) -> Result<(), Rejected> {

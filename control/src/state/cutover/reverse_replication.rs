@@ -103,15 +103,14 @@ impl State {
         let mut reverse = ReverseReplication::new(id, cutover.round, cutover.to.other());
         let (mut unrelated, mut columns, mut retained) = (Vec::new(), Vec::new(), Vec::new());
         let (mut translates, mut databases) = (false, Vec::new());
-        if let (Some(switch), Some(plan)) = (&mut cutover.switch, &job.plan) {
+        if let Some(plan) = &job.plan {
             reverse.owner = Some(job.uid.clone());
-            unrelated = std::mem::take(&mut switch.unrelated_tables);
+            unrelated = std::mem::take(&mut cutover.switch.unrelated_tables);
             retained = retained_tables::take_entries(&mut unrelated);
             databases = database_schemas::take_unrelated(&mut unrelated);
             columns = target_only_columns::take_entries(&mut unrelated);
             // After a direction that did not mirror the schema, the two schemas may differ.
-            let may_differ =
-                plan.strategy.scopes_write_blocks && cutover.stream != id && !switch.mirrored;
+            let may_differ = cutover.stream != id && !cutover.switch.mirrored;
             if columns.is_empty() && !may_differ {
                 reverse.mirrors_schema =
                     reverse_replication_plan::can_mirror_schema(&job.spec, plan);

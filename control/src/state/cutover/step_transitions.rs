@@ -62,11 +62,7 @@ impl State {
         if !is_requested || cutover.reverse.is_some() || !cutover.step.is_before_commit() {
             return None;
         }
-        let is_unarmed = cutover
-            .switch
-            .as_ref()
-            .is_some_and(|switch| !switch.is_armed);
-        if cutover.step < CutoverStep::Arming || is_unarmed {
+        if cutover.step < CutoverStep::Arming || !cutover.switch.is_armed {
             // The Arming step can still create the reverse job, if the mapping is invertible.
             let closed = job.irreversibility_check(cutover)?;
             return Some(cutover_refusal(&[closed]));
@@ -108,8 +104,7 @@ impl State {
         let job = self.jobs.get(&id)?;
         let cutover = job.cutover.as_deref()?;
         // After the commit point, the cutover does not wait for the old replication job to end.
-        let before = cutover.step.is_before_commit()
-            || (cutover.step == CutoverStep::Disarming && !cutover.is_legacy());
+        let before = cutover.step.is_before_commit() || cutover.step == CutoverStep::Disarming;
         let stream = self.jobs.get(&cutover.stream).filter(|_| before);
         (!job.has_open_step() && !stream.is_some_and(Job::has_open_step)).then_some(cutover)
     }
@@ -120,10 +115,8 @@ impl State {
             CutoverStep::Checking if cutover.dry_run => Some(CutoverStep::Done),
             CutoverStep::Checking => Some(CutoverStep::Defining),
             CutoverStep::Defining => Some(CutoverStep::Arming),
-            CutoverStep::Arming => {
-                let is_armed = cutover.switch.as_ref().is_none_or(|it| it.is_armed);
-                (is_armed && self.is_reverse_ready(id)).then_some(CutoverStep::Nearing)
-            }
+            CutoverStep::Arming => (cutover.switch.is_armed && self.is_reverse_ready(id))
+                .then_some(CutoverStep::Nearing),
             CutoverStep::Holding => Some(CutoverStep::Closing),
             CutoverStep::Closing => Some(CutoverStep::Draining),
             CutoverStep::Draining => Some(CutoverStep::Proving),
@@ -205,13 +198,8 @@ impl State {
     /// Prepares the cutover while applications still write: installs the write blocks and creates the
     /// remaining objects.
     fn prepare_cutover(&mut self, id: JobId, stream: JobId) {
-        let job = self.existing_job(id);
-        job.add_cutover_task(CutoverOperation::Arm);
-        let is_legacy = job
-            .cutover
-            .as_deref()
-            .is_some_and(CutoverAttempt::is_legacy);
-        let reverse = is_legacy && job.spec.cutover.reverse;
+        self.existing_job(id)
+            .add_cutover_task(CutoverOperation::Arm);
         self.add_object_sync(id, false);
         // Restart CDC in the mode that writes a checkpoint as soon as it is idle.
         self.stop_continuous_cdc(stream);
@@ -221,9 +209,6 @@ impl State {
             .expect("a cutover has a replication job");
         stream.closely = true;
         stream.add_follow(CdcStopPoint::Open);
-        if reverse {
-            self.create_reverse_job(id);
-        }
     }
 
     /// Sets up reverse replication and tests the application's login, once the new side has the
@@ -237,10 +222,7 @@ impl State {
         };
         let needs_reverse = self.jobs[&id].needs_reverse(attempt);
         let job = self.existing_job(id);
-        let switch = job
-            .cutover
-            .as_mut()
-            .and_then(|attempt| attempt.switch.as_mut());
+        let switch = job.cutover.as_mut().map(|attempt| &mut attempt.switch);
         let Some(switch) = switch.filter(|switch| !switch.is_armed) else {
             return;
         };
@@ -345,7 +327,7 @@ impl CutoverAttempt {
     /// Records the write downtime, when writers resume.
     fn record_downtime(&mut self, now: Millis) {
         if let Some(stopped) = self.stopped_at {
-            let earlier_ms = self.switch.as_ref().map_or(0, |switch| switch.blocked_ms);
+            let earlier_ms = self.switch.blocked_ms;
             self.stood_ms.get_or_insert(earlier_ms + now.since(stopped));
         }
     }
@@ -401,10 +383,8 @@ impl Job {
                 cutover.settled = Some(position)
             }
             (CutoverOperation::Arm, TaskResult::Armed(installed)) => {
-                if let Some(switch) = &mut cutover.switch {
-                    switch.blocked_ms += installed.blocked_ms;
-                    switch.unrelated_tables = installed.unrelated_tables;
-                }
+                cutover.switch.blocked_ms += installed.blocked_ms;
+                cutover.switch.unrelated_tables = installed.unrelated_tables;
             }
             (
                 CutoverOperation::Arm
@@ -448,11 +428,8 @@ impl Job {
             proven: VerificationCoverage::Never,
             is_first: self.phase == Phase::Following,
             dropped: cutover.dropped.clone(),
-            mirrored: cutover
-                .switch
-                .as_ref()
-                .is_some_and(|switch| switch.mirrored),
-            without_reverse: cutover.is_without_reverse(),
+            mirrored: cutover.switch.mirrored,
+            without_reverse: cutover.switch.without_reverse,
         }
     }
 

@@ -31,11 +31,7 @@ impl State {
     /// Adds a cutover task to the attempt's replication job, whose source is the old side.
     pub(super) fn add_stream_task(&mut self, id: JobId, act: CutoverOperation) {
         let job = &self.jobs[&id];
-        let Some(cutover) = job
-            .cutover
-            .as_deref()
-            .filter(|cutover| !cutover.is_legacy())
-        else {
+        let Some(cutover) = job.cutover.as_deref() else {
             return;
         };
         let (stream, mut task) = (cutover.stream, job.cutover_task(cutover, act));

@@ -197,7 +197,7 @@ impl Job {
         all.filter(move |change| {
             !main.plan.as_deref().is_some_and(|plan| {
                 schema_changes::is_applied_at_cutover(change, plan, &main.spec)
-                    || (plan.strategy.syncs_tables && is_target_addition(change))
+                    || is_target_addition(change)
             })
         })
     }

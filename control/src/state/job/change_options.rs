@@ -140,7 +140,7 @@ impl Job {
 
     /// Returns whether each exclusion that `spec` adds matches a planned object and no table.
     fn excludes_only_objects(&self, spec: &JobSpec) -> bool {
-        let Some(plan) = self.plan.as_ref().filter(|_| self.syncs_tables()) else {
+        let Some(plan) = &self.plan else {
             return false;
         };
         let objects = plan
@@ -161,7 +161,7 @@ impl Job {
     /// because it must drop those that it has already created before it applies changes again.
     fn release_excluded_objects(&mut self) {
         let (is_followed, spec) = (self.is_followed(), &self.spec);
-        let Some(plan) = self.plan.as_mut().filter(|plan| plan.strategy.syncs_tables) else {
+        let Some(plan) = &mut self.plan else {
             return;
         };
         let (plan, mut items) = (Arc::make_mut(plan), Vec::new());
@@ -193,9 +193,7 @@ impl Job {
     /// `--drift apply`, which finds the new ones; reloading that pattern would copy all of them.
     fn allows_new_includes(&self, spec: &JobSpec) -> bool {
         let (old, added) = (&self.spec, self.added_patterns(spec));
-        let is_own = old.reload.is_none()
-            && old.reverse.is_none()
-            && (old.makes_tables() || self.syncs_tables());
+        let is_own = old.reload.is_none() && old.reverse.is_none();
         let is_live = self.is_followed() && old.follow == FollowMode::Live;
         if !is_own || !is_live || old.include.is_empty() || self.is_cutting_over() {
             return false;

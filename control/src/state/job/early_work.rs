@@ -107,10 +107,6 @@ impl State {
 }
 
 impl Job {
-    pub(crate) fn overlaps_phases(&self) -> bool {
-        { self.plan.iter() }.any(|plan| plan.strategy.overlaps_phases)
-    }
-
     /// Returns whether the job is correct without the task.
     pub(super) fn is_optional(&self, kind: &TaskKind) -> bool {
         match kind.first_member() {
@@ -129,8 +125,7 @@ impl Job {
 
     /// Starts the work on the tables that are already copied when the Copying phase begins.
     pub(super) fn restart_early_work(&mut self) {
-        self.early.replay_started =
-            self.overlaps_phases() && self.tasks.iter().any(|task| task.kind.moves_target());
+        self.early.replay_started = self.tasks.iter().any(|task| task.kind.moves_target());
         self.on_partitions_committed((0..self.totals.len() as u32).map(TableNo));
     }
 
@@ -150,7 +145,7 @@ impl Job {
     /// the copy.
     fn waits_for_end_of_copy(&self, table: TableNo) -> bool {
         let is_batched = self.totals.len() >= BATCH_TABLES_MIN && self.is_small_table(table);
-        self.overlaps_phases() && (is_batched || self.has_single_writer())
+        is_batched || self.has_single_writer()
     }
 
     fn has_single_writer(&self) -> bool {
@@ -172,7 +167,7 @@ impl Job {
 
     /// Adds the tasks that follow a table's primary key.
     pub(super) fn add_early_indexes(&mut self, table: TableNo) {
-        let Some(plan) = self.plan.clone().filter(|_| self.overlaps_phases()) else {
+        let Some(plan) = self.plan.clone() else {
             return;
         };
         let (target, dialect) = (&plan.table(table).target, plan.target.engine.dialect());
@@ -342,7 +337,7 @@ impl Job {
     /// Adds `ANALYZE` for the loaded tables that lack statistics. Returns false if that is already
     /// done.
     pub(super) fn add_statistics(&mut self) -> bool {
-        let Some(plan) = self.plan.clone().filter(|_| self.overlaps_phases()) else {
+        let Some(plan) = self.plan.clone() else {
             return false;
         };
         if self.early.statistics_added || plan.target.archive.is_some() || self.spec.has_rows() {

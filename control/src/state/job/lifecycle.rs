@@ -407,15 +407,8 @@ impl Job {
         match self.phase {
             Phase::Checking => self.add_task(TaskKind::Inspect { slots: 0 }),
             Phase::Creating => {
-                // Keep this order: replayed Raft logs identify tasks by number.
-                let again = self.tasks.iter().any(|task| task.kind == TaskKind::Create);
-                if again {
-                    self.add_cdc_setup();
-                }
                 self.add_task(TaskKind::Create);
-                if !again {
-                    self.add_cdc_setup();
-                }
+                self.add_cdc_setup();
             }
             Phase::Copying => {
                 // A result from before the job stopped may be stale.

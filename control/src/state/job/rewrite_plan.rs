@@ -28,7 +28,7 @@ pub(crate) struct RewritePlan {
     /// Whether the repairs of the job's adoption have ended, so that later resyncs rely on lineage.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_adopted: bool,
-    /// The compared parts that await the second pass, by lane or range number.
+    /// The compared parts that await the second pass, by lane.
     differing: BTreeMap<u32, (TableNo, PlannedChanges)>,
     /// Where the workers have saved rows, in this or an earlier resync.
     notes: BTreeSet<String>,
@@ -66,14 +66,7 @@ impl Job {
     }
 
     pub(crate) fn rewrite_stage(&self) -> RewriteStage {
-        // The automatic resync of an older job may start during a rolling upgrade.
-        let is_older = self
-            .plan
-            .iter()
-            .any(|plan| !plan.strategy.plans_automatic_resyncs);
-        if self.rewrite.is_automatic && is_older {
-            RewriteStage::Unplanned
-        } else if self.rewrite.is_approved || self.rewrite_overrides().allow_mass_delete {
+        if self.rewrite.is_approved || self.rewrite_overrides().allow_mass_delete {
             RewriteStage::Approved
         } else {
             RewriteStage::Comparing
@@ -93,13 +86,7 @@ impl Job {
             self.rewrite.add_notes(notes);
             return Some(last.clone());
         }
-        let part = match kind {
-            TaskKind::Repair { range, .. } => {
-                self.table_of_range(*range).map(|table| (*range, table))
-            }
-            _ => kind.resync_part().map(|part| (part.lane, part.table)),
-        };
-        let Some((part, table)) = part else {
+        let Some((part, table)) = kind.resync_part().map(|part| (part.lane, part.table)) else {
             return Some(result);
         };
         let plan = &mut self.rewrite;
@@ -115,7 +102,7 @@ impl Job {
             }
             [
                 earlier @ ..,
-                last @ (TaskResult::Repaired(_) | TaskResult::Recovered(_) | TaskResult::Cut(_)),
+                last @ (TaskResult::Recovered(_) | TaskResult::Cut(_)),
             ] => (last, earlier),
             _ => return Some(result),
         };

@@ -24,7 +24,7 @@ impl Job {
         let result = add_tasks(self);
         let added = self.tasks.range(first..self.tasks.len());
         let small = added.filter(|task| self.can_batch(&task.kind)).count();
-        if self.overlaps_phases() && small >= BATCH_TABLES_MIN {
+        if small >= BATCH_TABLES_MIN {
             self.merge_tasks_from(first);
         }
         result

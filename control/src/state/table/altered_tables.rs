@@ -35,7 +35,7 @@ impl Job {
             self.record_alteration(*no, table);
         }
         // Tasks on single tables use the revised plan instead of reading the checkpoint.
-        self.revision += u32::from(self.overlaps_phases());
+        self.revision += 1;
         self.replace_tables(revised);
     }
 
@@ -52,7 +52,7 @@ impl Job {
     }
 
     fn record_alteration(&mut self, no: TableNo, table: &TablePlan) {
-        let Some(plan) = self.plan.as_ref().filter(|it| it.strategy.syncs_tables) else {
+        let Some(plan) = &self.plan else {
             return;
         };
         let Some(known) = plan.tables.get(no.0 as usize) else {

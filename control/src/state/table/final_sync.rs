@@ -57,10 +57,7 @@ impl Job {
             self.present_tables(Plan::tables_with_postponed_keys)
         };
         if tables.is_empty()
-            || !self
-                .plan
-                .iter()
-                .any(|plan| plan.strategy.creates_objects(&self.spec))
+            || !self.spec.creates_objects()
             || self.has_task_after_last_change(|kind| matches!(kind, TaskKind::ForeignKeys { .. }))
         {
             return false;

@@ -215,11 +215,6 @@ impl Job {
             .all(|plan| plan.may_rebuild(&self.spec, table))
     }
 
-    /// Returns whether the job starts table syncs by itself.
-    pub(crate) fn syncs_tables(&self) -> bool {
-        self.plan.iter().any(|plan| plan.strategy.syncs_tables)
-    }
-
     /// Returns whether the job can sync the table in place and then continue to replicate it.
     pub(crate) fn can_sync(&self, table: TableNo) -> bool {
         self.plan.iter().any(|plan| {

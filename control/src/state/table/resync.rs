@@ -10,7 +10,6 @@ use crate::state::{Applied, EventKind, Intent, Job, Phase, Rejected, State};
 use common::base::error_code::{Code, Failure};
 use common::base::id::JobId;
 use common::cdc::lineage::SourceOrigin;
-use common::plan::TablePlan;
 use common::protocol::recovery_task::ResyncTask;
 use common::protocol::table_sync::SyncMode;
 use common::spec::job::{JobSpec, RewriteOverrides, RewritePreview, exact_pattern};
@@ -171,7 +170,6 @@ impl Job {
     }
 
     fn resync_obstacle(&self) -> Option<&'static str> {
-        let mut tables = self.plan.iter().flat_map(|plan| &plan.tables);
         Some(if let Some(obstacle) = self.spec.resync_obstacle() {
             obstacle
         } else if !self.identifies_copied_rows() {
@@ -181,12 +179,6 @@ impl Job {
             "the job does not use CDC"
         } else if self.spec.reload.is_some() {
             "this is an internal reload job"
-        } else if self.spec.reverse.is_some()
-            && !self.syncs_tables()
-            && tables.any(TablePlan::has_incomparable_column)
-        {
-            "the inactive side has columns that cannot be compared, and a resync would overwrite \
-             all of their original values"
         } else if self.phase == Phase::CutOver || !self.authority.is_source() {
             "the job was cut over and has no reverse replication"
         } else {

@@ -230,14 +230,13 @@ impl Job {
         };
         let (step, mode) = (sync.step, sync.mode);
         let replays = mode != SyncMode::NoReplay;
-        let syncs_definitions = replays && self.syncs_tables();
         match step {
             ResyncStep::Starting if mode == SyncMode::NewPosition => return false,
             ResyncStep::Starting if replays => self.add_step_task(SyncStep::Hold),
             ResyncStep::Starting if !self.abandoned_lanes().is_empty() => {
                 self.add_step_task(SyncStep::Seal)
             }
-            ResyncStep::Copying if syncs_definitions => self.add_step_task(SyncStep::Prepare),
+            ResyncStep::Copying if replays => self.add_step_task(SyncStep::Prepare),
             ResyncStep::Starting | ResyncStep::Copying => {
                 self.resync_mut().pending.clear();
                 self.plan_sync_parts();
@@ -269,8 +268,7 @@ impl Job {
             return self.add_follow(CdcStopPoint::EndOfCopy);
         }
         // The Indexing phase builds the indexes of copied tables.
-        let builds_indexes =
-            self.syncs_tables() && (self.phase >= Phase::Following || self.spec.adopt);
+        let builds_indexes = self.phase >= Phase::Following || self.spec.adopt;
         if builds_indexes {
             self.add_step_task(SyncStep::Finish);
         }
@@ -340,11 +338,10 @@ impl Job {
     }
 
     fn apply_step_result(&mut self, result: TaskResult) -> Result<(), Box<TaskResult>> {
-        // The snapshots of older versions record no step.
-        match (
-            self.sync_step().map_or(SyncStep::Seal, |(_, step)| step),
-            result,
-        ) {
+        let Some((_, step)) = self.sync_step() else {
+            return Err(Box::new(result));
+        };
+        match (step, result) {
             (SyncStep::Hold, TaskResult::Followed(checkpoint)) => self.record_hold(*checkpoint),
             (SyncStep::Prepare, TaskResult::SecuredLate { outdated, .. }) => {
                 self.reload_outdated_tables(&outdated);

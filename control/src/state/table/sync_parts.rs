@@ -9,7 +9,6 @@ use super::record::SyncEvent;
 use crate::state::{Job, Phase, ResyncStep};
 use common::base::error_code::{Code, Failure};
 use common::base::id::TableNo;
-use common::base::limits::STAGED_TABLE_BYTES_MAX;
 use common::cdc::StaleCause;
 use common::protocol::context_extension::RewriteStage;
 use common::protocol::lease::Epoch;
@@ -17,7 +16,7 @@ use common::protocol::recovery_task::{ResyncPart, ResyncTask, RewrittenRows};
 use common::protocol::table_sync::SyncMode;
 use common::protocol::task::TaskKind;
 use common::schema::KeyRange;
-use common::spec::job::{JobPurpose, exact_pattern};
+use common::spec::job::JobPurpose;
 use common::verify::TableRange;
 
 /// Lane 0 applies changes and lane 1 spools them.
@@ -77,16 +76,11 @@ impl Job {
                 .or_default()
                 .push(range);
         }
-        // The Raft logs of older versions expect this reload.
-        let reloads_large_tables =
-            scope.mode == SyncMode::NewPosition && !self.syncs_tables() && self.spec.makes_tables();
-        let mut reloaded = Vec::new();
         for (no, table) in (0u32..).map(TableNo).zip(&plan.tables) {
             if !self.is_syncing(no) {
                 continue;
             }
             let (name, is_keyless) = (table.source.full_name(), table.change_key().is_empty());
-            let is_large = table.source.bytes_estimate > STAGED_TABLE_BYTES_MAX;
             let ranges = requested.get(name.as_str()).filter(|all| {
                 scope.cause(no) == Some(StaleCause::Requested)
                     && (!is_keyless || scope.mode == SyncMode::NoReplay)
@@ -103,14 +97,9 @@ impl Job {
                         self.add_pending_part(no, Some((columns.clone(), range.clone())));
                     }
                 }
-            } else if is_large && is_keyless && reloads_large_tables {
-                reloaded.push(exact_pattern(&name));
             } else {
                 self.add_pending_part(no, None);
             }
-        }
-        if !reloaded.is_empty() {
-            self.queue_reload(reloaded, "the table has no key and is too large to repair");
         }
         self.resync_mut().step = ResyncStep::Repairing;
     }
@@ -157,7 +146,6 @@ impl Job {
 
     /// Adds a task for each pending part of a replicated table. Returns false if there is none.
     pub(super) fn add_repair_round(&mut self) -> bool {
-        // The logs of older versions never reach this stage, so they replay unchanged.
         if self.rewrite_stage() == RewriteStage::Approved {
             self.merge_rejected_parts();
         }

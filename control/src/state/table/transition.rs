@@ -197,7 +197,7 @@ impl Job {
     /// Suspends a table until the job has synced it. Returns false, and changes nothing, if the job
     /// cannot do that by itself.
     pub(crate) fn mark_stale(&mut self, table: TableNo, cause: StaleCause, detail: &str) -> bool {
-        let is_possible = self.syncs_tables() && self.can_sync(table);
+        let is_possible = self.can_sync(table);
         if is_possible {
             self.record_table_event(table, TableEvent::BecameStale(cause, detail));
             self.tables.record(table, SyncEvent::Queued(cause));

@@ -18,7 +18,7 @@ impl Job {
             return;
         }
         if self.has_legacy_plan() {
-            // Older versions assumed that a table without logged changes was unchanged.
+            // The catalog cannot be compared with this plan, so the change log decides which tables changed.
             self.unmoved = (0..self.totals.len() as u32).map(TableNo).collect();
             return self.add_verification_tasks();
         }
@@ -204,7 +204,7 @@ impl Job {
     /// Updates the plan's size estimates, from which the final comparison derives its parts and
     /// timeouts.
     fn record_table_growth(&mut self, grown_tables: &[(TableNo, u64, u64)]) {
-        if grown_tables.is_empty() || self.phase != Phase::Verifying || !self.overlaps_phases() {
+        if grown_tables.is_empty() || self.phase != Phase::Verifying {
             return;
         }
         let Some(plan) = &mut self.plan else { return };

@@ -72,8 +72,7 @@ impl Job {
     /// Adds the task that evaluates the target's constraints in an assessment, or its foreign keys once
     /// a full verification has found all rows equal. Returns whether the task was added.
     fn add_key_validation(&mut self) -> bool {
-        // The Raft logs of older versions have no such task.
-        let Some(plan) = self.plan.as_ref().filter(|it| it.strategy.lists_omissions) else {
+        let Some(plan) = &self.plan else {
             return false;
         };
         let is_wanted = match &self.spec.purpose {
@@ -181,9 +180,9 @@ impl Job {
     }
 
     /// Returns whether a table sync writes the rows of this repair job, whose range tasks then only
-    /// compare. The Raft logs of older versions expect those tasks to write.
+    /// compare.
     pub(crate) fn repairs_by_sync(&self) -> bool {
-        self.syncs_tables() && !self.only_reads()
+        !self.only_reads()
     }
 
     /// Starts the next step of a repair job: sync, keys, comparison. Returns false once all are done.

@@ -373,12 +373,12 @@ fn reload_new_table(world: &mut CutoverWorld, stream: JobId) {
 fn a_member_with_fixed_tables_does_not_prevent_the_reload_of_a_new_table() {
     let stop = WriteBlockMethod::Triggers;
     let mut world = CutoverWorld::without_jobs(1, InjectedBug::None);
-    // Reverse replication cannot mirror the schema of a plan with sequential phases.
-    for (names, is_sequential) in [(&MEMBERS[..2], false), (&MEMBERS, true)] {
-        world.model.sequential_phases = is_sequential;
+    // Reverse replication cannot mirror the schema if only one side folds names.
+    for names in [&MEMBERS[..2], &MEMBERS] {
         let submitted = world.submit_group(names, &server(), &stop);
         submitted.expect("a new database");
         world.until_all(|job| job.phase == Phase::Following);
+        world.model.adjust_plan = |plan| plan.target.folds_names = true;
     }
     world.switch_group().expect("all members replicate");
     world.until_all_at(CutoverStep::Done);

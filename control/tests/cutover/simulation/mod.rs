@@ -335,10 +335,7 @@ impl CutoverWorld {
         };
         let committed = lease.epoch;
         drop(self.model.apply(match order {
-            WorkOrder::Prepare { .. } => Command::RecordPrepared {
-                lease,
-                loaded: ClusterModel::load_result(no),
-            },
+            WorkOrder::Prepare { .. } => Command::prepared(lease, ClusterModel::load_result(no)),
             _ => Command::RecordCommitted { lease, committed },
         }));
     }

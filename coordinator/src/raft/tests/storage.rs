@@ -72,10 +72,7 @@ fn state_and_entries_round_trip() {
         rows: 9,
         sum: u128::MAX - 5,
     };
-    let command = Command::RecordPrepared {
-        lease,
-        loaded: LoadSummary { bytes: 1, digest },
-    };
+    let command = Command::prepared(lease, LoadSummary { bytes: 1, digest });
     let written: Command = decode(&encode(&command)).expect("command");
     assert_eq!(written, command);
 }

@@ -468,14 +468,12 @@ impl<'a> CdcTask<'a> {
 
     /// Returns whether an earlier task has renamed tables or columns without reporting that.
     fn has_unreported_plans(&self, buffer: &ApplyBuffer<'_>) -> bool {
-        buffer.job_plan().strategy.syncs_tables
-            && buffer.checkpoint().altered.iter().any(|(no, now)| {
-                self.ctx.job.table(*no).is_some_and(|known| {
-                    let [old, new] =
-                        [known, now].map(|it| it.source.columns.iter().map(|it| &it.name));
-                    known.source.place() != now.source.place() || old.ne(new)
-                })
+        buffer.checkpoint().altered.iter().any(|(no, now)| {
+            self.ctx.job.table(*no).is_some_and(|known| {
+                let [old, new] = [known, now].map(|it| it.source.columns.iter().map(|it| &it.name));
+                known.source.place() != now.source.place() || old.ne(new)
             })
+        })
     }
 
     fn has_reached_stop(&self, position: &Position) -> bool {

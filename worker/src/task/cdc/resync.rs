@@ -82,8 +82,6 @@ async fn run_step(
     let (sync, plan) = (current.sync.unwrap_or_default(), ctx.plan()?);
     let step = match sync.step {
         Some((task, step)) if ctx.lease.unit == WorkUnit::Task(task) => step,
-        // An older coordinator has added the task.
-        None if !plan.strategy.syncs_tables => SyncStep::Seal,
         _ => {
             return Err(Error::transient(
                 Code::Internal,
@@ -201,7 +199,7 @@ async fn hold(ctx: &TaskContext, sync: &SyncContext, from: &StartPosition) -> Re
 
 /// Returns whether the next CDC task alters the tables that a sync has left out, instead of a reload.
 fn alters_stale_tables(ctx: &TaskContext) -> bool {
-    ctx.job.spec.drift == DriftMode::Apply && ctx.plan().is_ok_and(|it| it.strategy.syncs_tables)
+    ctx.job.spec.drift == DriftMode::Apply
 }
 
 /// Takes the `stale` tables that the source has altered or dropped out of the sync.

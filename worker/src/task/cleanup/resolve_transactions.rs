@@ -97,7 +97,7 @@ async fn resolve(ctx: &TaskContext, work: ResolveRequest) -> Result<TaskResult> 
     let may_rewrite = !drop_bookkeeping
         && !ctx.job.spec.target.is_archive()
         && units.iter().any(|unit| unit.decided.is_some());
-    if may_rewrite && ctx.plan()?.strategy.syncs_tables {
+    if may_rewrite {
         return Box::pin(outcome_of_each(ctx, &units)).await;
     }
     let resolved = TaskResult::Resolved {

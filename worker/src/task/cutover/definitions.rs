@@ -133,7 +133,7 @@ async fn check_new_side(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Che
         spec,
         plan: Some(plan),
     };
-    let creates_objects = plan.strategy.creates_objects(spec) && !spec.translates_schema();
+    let creates_objects = spec.creates_objects() && !spec.translates_schema();
     let migrates_grants = spec.grants && creates_objects;
     if creates_objects {
         let is_unchanged =

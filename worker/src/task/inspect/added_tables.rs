@@ -50,7 +50,7 @@ pub async fn ensure_absent_from_target(
     ))
     .await?;
     let replaces = parent.spec.target_mode == TargetMode::Recreate && !spec.has_added_tables;
-    let adopts = plan.strategy.syncs_tables && !parent.spec.mirrors_schema() && !replaces;
+    let adopts = !parent.spec.mirrors_schema() && !replaces;
     let added = tables.iter().filter(|it| !known.contains(&it.full_name()));
     let (from, to) = (plan.source.engine, plan.target.engine);
     let names: Vec<TableRef> = added

@@ -48,7 +48,7 @@ pub async fn review(
     let mut obstacles = BTreeMap::new();
     let planned = objects.iter().filter(|object| spec.selects_object(object));
     let planned = Vec::from_iter(planned.map(|object| on_target(spec, object)));
-    if spec.migrates_objects() || spec.adopt {
+    if spec.creates_objects() {
         obstacles = target.writable()?.object_obstacles(spec, &planned).await?;
     }
     items.extend(omit_refused(spec, objects, &obstacles));

@@ -52,7 +52,7 @@ pub async fn update_at_completion(
         advanced => advanced?,
     }
     let mut request = view_refresh(ctx, Side::Target, &plan.tables);
-    if plan.strategy.creates_objects(spec) {
+    if spec.creates_objects() {
         request.migrated = migrated_views(&plan);
     }
     outdated.extend(refresh(ctx, request).await?);
@@ -67,7 +67,7 @@ pub async fn refresh_before_switch(ctx: &TaskContext, step: &CutoverTask) -> Res
         Side::Source => FAILBACK_DELAY_MAX_MS,
         Side::Target => CUTOVER_PREPARE_MS / 2,
     };
-    if step.mirrored || (step.is_first && plan.strategy.creates_objects(&ctx.job.spec)) {
+    if step.mirrored || (step.is_first && ctx.job.spec.creates_objects()) {
         request.migrated = migrated_views(plan);
     }
     refresh(ctx, request).await

@@ -45,7 +45,7 @@ pub async fn run(
     part: Option<PartitionSpec>,
 ) -> Result<TaskResult> {
     // The plan includes the changes of finished CDC tasks, but during a cutover one is still running.
-    let altered = if writes_blocked || !ctx.plan()?.strategy.overlaps_phases {
+    let altered = if writes_blocked {
         read_checkpoint(ctx).await?.altered.remove(&no)
     } else {
         None

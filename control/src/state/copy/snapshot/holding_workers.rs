@@ -109,7 +109,7 @@ impl Job {
             let source = plan.source.engine.dialect();
             plan.tables.iter().any(|table| !source.marks(&table.source))
         });
-        is_untracked && self.syncs_tables() && self.snapshot.mark.is_some()
+        is_untracked && self.snapshot.mark.is_some()
     }
 
     /// Returns the number of additional reads that each holder can serve, or `None` if any worker

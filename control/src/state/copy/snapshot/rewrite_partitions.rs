@@ -28,8 +28,7 @@ impl Job {
             // Live pages may have yielded a row several times.
             let is_unusable =
                 table.split.reads_live_pages() || (self.is_followed() && self.skips_table(no));
-            plan.strategy.syncs_tables
-                && plan.target.archive.is_none()
+            plan.target.archive.is_none()
                 && !owned.is_unknown()
                 && !replaces_all_rows
                 && !is_unusable

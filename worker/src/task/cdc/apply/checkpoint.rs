@@ -94,7 +94,7 @@ impl Checkpointer {
             write_baseline,
             route: None,
             schema: SchemaState::parse(&stored.lanes)?,
-            rows: CheckpointRows::new(ctx, stored)?,
+            rows: CheckpointRows::new(ctx, stored),
             may_have_new_plans: true,
             is_schema_changed: false,
         })

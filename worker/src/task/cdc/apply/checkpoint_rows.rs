@@ -21,18 +21,18 @@ pub struct CheckpointRows {
 }
 
 impl CheckpointRows {
-    pub fn new(ctx: &TaskContext, stored: &StoredCheckpoints) -> Result<Self> {
-        // Archives and older workers read only lane 0.
-        let has_rows = ctx.plan()?.strategy.syncs_tables && !ctx.job.spec.target.is_archive();
+    pub fn new(ctx: &TaskContext, stored: &StoredCheckpoints) -> Self {
+        // An archive stores only lane 0.
+        let has_rows = !ctx.job.spec.target.is_archive();
         let rows = stored.lanes.range(TABLE_PLAN_LANES);
-        Ok(Self {
+        Self {
             first_inline: TableNo(if has_rows {
                 TABLE_PLAN_LANES.len() as u32
             } else {
                 0
             }),
             stored: rows.map(|(lane, text)| (*lane, text.clone())).collect(),
-        })
+        }
     }
 
     /// Returns a copy of `checkpoint` without the plans that have their own rows, and without cloning them.
@@ -75,7 +75,7 @@ pub fn checkpoint_rows(
     stored: &StoredCheckpoints,
     checkpoint: &mut Checkpoint,
 ) -> Result<Vec<(u32, String)>> {
-    let mut rows = CheckpointRows::new(ctx, stored)?;
+    let mut rows = CheckpointRows::new(ctx, stored);
     let head = (0, format_checkpoint(&rows.head(checkpoint))?);
     Ok([vec![head], rows.changed_plans(checkpoint)?].concat())
 }

@@ -342,26 +342,11 @@ impl Resolver<'_> {
     }
 
     fn policy(&self, table: &ChangedTable<'_>) -> DefinitionPolicy {
-        let only_adds = !table.has(|it| !matches!(it, TableChange::AddColumn { .. }));
-        match self
-            .plan
+        self.plan
             .definition_policy(&self.ctx.job.spec, table.no, table.before)
-        {
-            // A job that an older version has planned adds columns to any table.
-            DefinitionPolicy::Keep if only_adds && !self.plan.strategy.syncs_tables => {
-                DefinitionPolicy::Alter
-            }
-            policy => policy,
-        }
     }
 
     fn needs_rebuild(&self, table: &ChangedTable<'_>) -> bool {
-        // The workers of older plans cannot read rows in an earlier layout.
-        let needs_history = table.has(|it| {
-            it.may_reject_rows()
-                || *it == TableChange::Partitioning
-                || (it.redefines_existing() && table.changes_rows())
-        });
         // Only a reload replaces a redefined type on the target.
         let after = &table.change.after.source;
         let is_replaced = |it: &TableChange| {
@@ -371,7 +356,6 @@ impl Resolver<'_> {
         };
         let types = || TableDifference::of_types(after, self.types, &self.planner.objects);
         table.loses_key()
-            || (self.applies_drift && needs_history && !self.plan.strategy.syncs_tables)
             // The reload of the supposedly new table may have begun.
             || (self.applies_drift && self.is_known_as_new(table))
             || (table.unknown_values().is_some() && types().has(is_replaced))

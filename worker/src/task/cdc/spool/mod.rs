@@ -70,8 +70,7 @@ pub fn is_open(head: Option<&String>) -> Result<bool> {
 }
 
 fn is_supported(ctx: &TaskContext) -> bool {
-    ctx.plan()
-        .is_ok_and(|plan| plan.supports_spool(&ctx.job.spec))
+    ctx.plan().is_ok_and(|plan| plan.supports_spool())
 }
 
 /// Takes over the spool, if `head` shows that it is open. Returns its changes after `request.after`,

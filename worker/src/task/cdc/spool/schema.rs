@@ -115,15 +115,14 @@ impl SpoolSchema {
             .await
     }
 
-    /// Describes a frame with rows of `tables`. Older workers may replay the spool of an older plan,
-    /// and cannot decode the description.
-    pub fn describe(&self, tables: BTreeSet<TableNo>) -> Option<FrameSchema> {
+    /// Describes a frame with rows of `tables`.
+    pub fn describe(&self, tables: BTreeSet<TableNo>) -> FrameSchema {
         let omitted = self
             .request
             .since
             .iter()
             .filter(|(_, since)| **since == SKIP_ALL_CHANGES);
-        self.plan.strategy.syncs_tables.then(|| FrameSchema {
+        FrameSchema {
             table_count: self.plan.tables.len() as u32,
             omitted: omitted.map(|(no, _)| *no).collect(),
             layouts: tables
@@ -131,7 +130,7 @@ impl SpoolSchema {
                 .map(|no| (no, layout_hash(self.plan.table(no))))
                 .collect(),
             trace: None,
-        })
+        }
     }
 
     /// Adopts the source's current definitions from position `end` on. Returns `None` if the source

@@ -216,7 +216,7 @@ impl SpoolWriter {
             if place != previous {
                 (previous, traces_left) = (place, TRACES_MAX);
             }
-            let may_continue = schema.plan.strategy.syncs_tables && ctx.job.spec.reload.is_none();
+            let may_continue = ctx.job.spec.reload.is_none();
             let mut spooled = None;
             if may_continue && traces_left > 0 {
                 spooled = Box::pin(schema.trace(ctx, source.followable()?, &self.head.end)).await?;
@@ -365,10 +365,9 @@ impl SpoolWriter {
         if frame.events.is_empty() && trace.is_none() {
             return Ok(());
         }
-        frame.schema = schema.describe(frame.tables());
-        if let Some(described) = &mut frame.schema {
-            described.trace = trace.map(to_json).transpose()?;
-        }
+        let mut described = schema.describe(frame.tables());
+        described.trace = trace.map(to_json).transpose()?;
+        frame.schema = Some(described);
         for text in frame.to_rows()? {
             self.session.append_spool(self.head.next_row, &text).await?;
             self.head.next_row += 1;

@@ -87,7 +87,7 @@ pub async fn run(ctx: &TaskContext, join: TableSwapTask) -> Result<TaskResult> {
         note = (!notes.is_empty()).then(|| notes.join("; "));
     }
     let result = TaskResult::Followed(Box::new(buffer.checkpoint().clone()));
-    Ok(rewrite_report(ctx, note, result))
+    Ok(rewrite_report(note, result))
 }
 
 async fn swap_tables<'a>(

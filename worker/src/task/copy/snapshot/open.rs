@@ -159,9 +159,7 @@ fn register_snapshot(ctx: &TaskContext, (snapshot, marker): SnapshotWithMarker) 
         mark: marker,
     };
     tracing::info!(job = %ctx.lease.job, sessions = opened.sessions, "source snapshot opened");
-    // The coordinator of an older plan may not accept a baseline.
-    let is_accepted = ctx.plan().is_ok_and(|plan| plan.strategy.syncs_tables);
-    let baseline = snapshot.ddl_baseline().filter(|_| is_accepted);
+    let baseline = snapshot.ddl_baseline();
     ctx.shared.snapshots.insert(ctx.lease, snapshot);
     let opened = TaskResult::Snapshot(SnapshotResult::Opened(opened));
     match baseline {

@@ -36,7 +36,7 @@ pub async fn read_and_unlock(
     let mut file = ReadAheadFile::create()?;
     let (mut partitions, mut tables) = (Vec::new(), BTreeMap::<TableRef, ReadRequest>::new());
     // A rewrite needs text, so binary partitions are read again if the file has room.
-    let may_rewrite = ctx.plan()?.strategy.syncs_tables && !ctx.job.spec.target.is_archive();
+    let may_rewrite = !ctx.job.spec.target.is_archive();
     let mut reads = Vec::new();
     for is_for_rewrite in [false, true] {
         reads.extend(

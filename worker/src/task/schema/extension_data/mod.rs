@@ -140,9 +140,7 @@ fn merges_rows(ctx: &TaskContext) -> bool {
     spec.purpose.is_migration()
         && spec.reverse.is_none()
         && spec.reload.is_none()
-        && ctx
-            .plan()
-            .is_ok_and(|plan| plan.strategy.creates_objects(spec))
+        && spec.creates_objects()
 }
 
 async fn open_reader(connector: &dyn Connector, role: Role) -> Result<Box<dyn ExtensionReader>> {

@@ -17,14 +17,12 @@ mod unmatched_rows;
 
 use common::base::error_code::Code;
 use common::base::id::TableNo;
-use common::protocol::context_extension::RewriteStage;
 use common::protocol::task::TaskResult;
 use common::spec::job::JobPurpose;
 use common::verify::{DifferenceCounts, RepairResult, TableRange};
 use connector_base::{Error, Result};
 
 pub use self::rewrite::rewrite_report;
-use self::row_writer::RepairWriter;
 use super::range_comparison::compare_range;
 use super::range_hashing::RangeReader;
 use crate::runtime::work_unit_context::TaskContext;
@@ -43,35 +41,22 @@ pub async fn run(
         return Err(Error::permanent(Code::Internal, what));
     };
     let no = find_table_number(ctx, &spec.table)?;
-    let mut range = RangeReader::new(ctx, ctx.table(no)?, spec.columns, spec.ranges, None)?;
-    let (mut left, mismatches) = compare_range(&range).await?;
-    let (mut counts, mut note) = (DifferenceCounts::default(), None);
-    // A job that an older version planned has no sync.
-    if options.dry_run || !ctx.plan()?.strategy.syncs_tables {
+    let range = RangeReader::new(ctx, ctx.table(no)?, spec.columns, spec.ranges, None)?;
+    let (left, mismatches) = compare_range(&range).await?;
+    let mut counts = DifferenceCounts::default();
+    if options.dry_run {
         let keys = spec.keys.iter().map(String::as_str).collect();
         let selection = rewrite::Selection::new(&range, &options.only, keys);
-        let selected = resync_part::stale_rows(&range, &mismatches, &selection).await?;
-        counts = selected.counts;
-        if !options.dry_run && counts.differing() > 0 {
-            ensure_deletable(&range, &counts)?;
-            if ctx.job.extension.rewrite_stage == RewriteStage::Comparing {
-                return Ok(rewrite::comparison_report(left.at_target, counts, None));
-            }
-            let mut writer = RepairWriter::new(&range, number);
-            writer.fence().await?;
-            let saves = saved_rows::is_required(ctx, &counts);
-            let outcome = Box::pin(rewrite::run(&mut range, writer, &selected, None, saves)).await;
-            note = saved_rows::with_note(ctx, outcome)?;
-            (left, _) = compare_range(&range).await?;
-        }
+        counts = resync_part::stale_rows(&range, &mismatches, &selection)
+            .await?
+            .counts;
     }
-    let result = TaskResult::Repaired(Box::new(RepairResult {
+    Ok(TaskResult::Repaired(Box::new(RepairResult {
         inserted: counts.missing,
         updated: counts.different,
         deleted: counts.extra,
         left,
-    }));
-    Ok(rewrite_report(ctx, note, result))
+    })))
 }
 
 /// Fails if the extra rows may belong to another writer.

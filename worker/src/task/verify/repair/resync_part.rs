@@ -206,7 +206,7 @@ async fn repair(range: &mut RangeReader<'_>, part: &ResyncPart) -> Result<TaskRe
     }));
     Ok(match is_comparing {
         true => rewrite::comparison_report(at_target, counts, Some(result)),
-        false => rewrite::rewrite_report(ctx, note, result),
+        false => rewrite::rewrite_report(note, result),
     })
 }
 

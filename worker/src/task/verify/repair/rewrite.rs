@@ -7,7 +7,6 @@
 use std::collections::BTreeSet;
 
 use common::base::error_code::{Code, ErrorClass};
-use common::protocol::context_extension::RewriteStage;
 use common::protocol::task::TaskResult;
 use common::row::digest::Digest;
 use common::throttle::MonitoredSide;
@@ -19,7 +18,6 @@ use super::row_writer::{RepairOperation, RepairWriter};
 use super::staged_rows::{RowFile, StagedRows, next_batch};
 use super::{duplicate_keys, saved_rows};
 use crate::runtime::saved_row_store::SavedRowKind;
-use crate::runtime::work_unit_context::TaskContext;
 use crate::task::verify::hash_spool::{HashSpool, Record, SpoolCursor};
 use crate::task::verify::mismatch_list::MismatchList;
 use crate::task::verify::range_hashing::RangeReader;
@@ -28,7 +26,7 @@ use crate::task::verify::range_hashing::RangeReader;
 /// rejection costs a new session.
 const BISECTIONS_MAX: u32 = 256;
 
-/// Returns the report of a part's first pass. See [`RewriteStage::Comparing`].
+/// Returns the report of a part's first pass. See `RewriteStage::Comparing`.
 pub fn comparison_report(
     at_target: Digest,
     counts: DifferenceCounts,
@@ -47,9 +45,9 @@ pub fn comparison_report(
     )
 }
 
-/// Adds the note about saved rows to a part's result. See [`RewriteStage::Approved`].
-pub fn rewrite_report(ctx: &TaskContext, note: Option<String>, result: TaskResult) -> TaskResult {
-    match note.filter(|_| ctx.job.extension.rewrite_stage != RewriteStage::Unplanned) {
+/// Adds the note about saved rows to a part's result. See `RewriteStage::Approved`.
+pub fn rewrite_report(note: Option<String>, result: TaskResult) -> TaskResult {
+    match note {
         Some(note) => TaskResult::Batch(vec![TaskResult::Noted(vec![note]), result]),
         None => result,
     }
