@@ -1,8 +1,7 @@
-//! Restarts the processes of a cluster one at a time, with a new version or with TLS, while a job runs.
+//! Restarts the processes of a cluster one at a time, with new TLS settings, while a job runs.
 
 use test_support::processes::cluster::Cluster;
 use test_support::processes::sterna_command::{Sterna, short_wait};
-use test_support::skip::report_skip;
 use test_support::test_env::Kind;
 
 use super::live_job::LiveJob;
@@ -59,20 +58,5 @@ async fn a_running_cluster_moves_to_tls() {
         .run()
         .await;
     assert_eq!(plain.code, 4, "{plain}");
-    job.finish(&cluster).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_running_cluster_is_upgraded_from_the_last_release() {
-    let Ok(released) = std::env::var("STERNA_TEST_RELEASED_BINARY") else {
-        return report_skip(
-            "STERNA_TEST_RELEASED_BINARY is not set; `scripts/test --full` builds it",
-        );
-    };
-    let mut cluster = Cluster::unstarted(3);
-    cluster.binary = Some(released);
-    let (mut cluster, job) = start(cluster).await;
-    cluster.binary = None;
-    restart_each(&mut cluster, &job).await;
     job.finish(&cluster).await;
 }

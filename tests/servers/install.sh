@@ -147,21 +147,6 @@ print_server_versions() {
   [ "${STERNA_TEST_MYSQL9:-}" = off ] || say "server: $(bash tests/servers/mysql version)"
 }
 
-# Builds the binary from which the rolling upgrade starts, once per machine.
-build_last_release() {
-  local commit=354db363 dir
-  dir=${XDG_CACHE_HOME:-$HOME/.cache}/sterna/release-$commit
-  if [ -z "${STERNA_TEST_RELEASED_BINARY:-}" ] && [ ! -x "$dir/sterna" ]; then
-    mkdir -p "$dir/source"
-    git archive "$commit" | tar -x -C "$dir/source"
-    (cd "$dir/source" && RUSTC_WORKSPACE_WRAPPER='' CARGO_PROFILE_DEV_DEBUG=0 \
-      cargo build --locked --bin sterna --target-dir target)
-    mv "$dir/source/target/debug/sterna" "$dir"
-    rm -rf "$dir/source"
-  fi
-  export STERNA_TEST_RELEASED_BINARY=${STERNA_TEST_RELEASED_BINARY:-$dir/sterna}
-}
-
 install_old_servers() {
   local dir=${XDG_CACHE_HOME:-$HOME/.cache}/sterna
   [ "$(id -u)" != 0 ] || dir=/opt

@@ -1,5 +1,9 @@
 # See docs/operations/kubernetes.md.
 
+# Stops all coordinators and workers, and keeps their volumes. Processes of different versions must not
+# run together, so an upgrade first sets this and then clears it.
+stopped: false
+
 image:
   # Required. No image is published: build deploy/Dockerfile and push it to your registry.
   repository: ""
@@ -26,7 +30,7 @@ tls:
 coordinator:
   # After installation, a change also needs `sterna operator raft add-peer` or `remove-peer`.
   replicas: 3
-  # Either overrides image.tag and image.digest, so that an upgrade can replace the workers first.
+  # Either overrides image.tag and image.digest. All images must have the same version of Sterna.
   imageTag: ""
   imageDigest: ""
   # `required` needs one node per coordinator. `preferred` lets coordinators share a node.

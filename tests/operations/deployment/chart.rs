@@ -78,6 +78,7 @@ async fn restricted_namespaces_admit_the_pods_of_every_value_set() {
     assert_references_resolve(tools).await;
     assert_pod_settings_apply(tools).await;
     assert_unsafe_upgrades_are_refused(tools).await;
+    assert_new_image_requires_a_stop(tools).await;
     assert_faulty_values_are_noticed(&kubernetes).await;
 }
 
@@ -115,6 +116,32 @@ async fn assert_unsafe_upgrades_are_refused(tools: &Tools) {
         let output = upgrade.run().await;
         let outcome = (output.code == 0, output.stderr.contains(name));
         assert_eq!(outcome, (is_safe, !is_safe), "{setting}: {output}");
+    }
+}
+
+async fn assert_new_image_requires_a_stop(tools: &Tools) {
+    let namespace = Namespace::existing(tools, "defaults");
+    let upgrade = || {
+        namespace
+            .deploy("sterna", "defaults")
+            .args(&["--set=image.tag=next"])
+    };
+    let refused = upgrade().run().await;
+    assert!(
+        refused.code != 0 && refused.stderr.contains("stopped=true"),
+        "{refused}"
+    );
+    upgrade().args(&["--set=stopped=true"]).ok().await;
+    namespace.pods("coordinator", 0).await;
+    namespace.pods("worker", 0).await;
+    upgrade().ok().await;
+    for (role, count) in [("coordinator", 3), ("worker", 2)] {
+        for pod in namespace.pods(role, count).await {
+            assert!(
+                text(&pod["spec"]["containers"][0]["image"]).ends_with(":next"),
+                "{pod}"
+            );
+        }
     }
 }
 

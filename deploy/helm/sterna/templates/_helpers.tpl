@@ -36,6 +36,11 @@
 {{- if and (gt $old 2) (le (mul 2 $new) $old) -}}
 {{- fail (printf "lower coordinator.replicas from %d to %d in smaller steps: see docs/operations/kubernetes.md" $old $new) -}}
 {{- end -}}
+{{- /* A rolling update would wait forever, because different versions cannot form a cluster. */ -}}
+{{- $image := include "sterna.image" (merge (dict "role" "coordinator") $) -}}
+{{- if and $old (not $.Values.stopped) (ne $image (first .spec.template.spec.containers).image) -}}
+{{- fail "the coordinators' image cannot change while they run: first upgrade with --set stopped=true, then without it" -}}
+{{- end -}}
 {{- if not (has (printf "--advertise=$(POD_NAME).%s" (include "sterna.addressSuffix" $)) (first .spec.template.spec.containers).args) -}}
 {{- fail "network.clusterDomain and network.grpcPort cannot change, because Raft stores the coordinators' addresses" -}}
 {{- end -}}
@@ -113,13 +118,18 @@ tolerations: {{- toYaml . | nindent 2 }}
 {{- end }}
 {{- end }}
 
-{{/* The container settings that both roles share. */}}
-{{- define "sterna.container" -}}
+{{- define "sterna.image" -}}
 {{- $own := get .Values .role -}}
 {{- $repository := required "set image.repository to an image built from deploy/Dockerfile" .Values.image.repository -}}
 {{- $digest := $own.imageDigest | default (ternary .Values.image.digest "" (empty $own.imageTag)) -}}
 {{- $tag := $own.imageTag | default .Values.image.tag | default .Chart.AppVersion -}}
-image: "{{ $repository }}{{ if $digest }}@{{ $digest }}{{ else }}:{{ $tag }}{{ end }}"
+{{ $repository }}{{ if $digest }}@{{ $digest }}{{ else }}:{{ $tag }}{{ end }}
+{{- end }}
+
+{{/* The container settings that both roles share. */}}
+{{- define "sterna.container" -}}
+{{- $own := get .Values .role -}}
+image: {{ include "sterna.image" . | quote }}
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 env:
   - name: POD_NAME

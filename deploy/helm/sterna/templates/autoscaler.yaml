@@ -4,7 +4,9 @@
 {{- if gt (int $scaling.minReplicas) (int $scaling.maxReplicas) }}
 {{- fail "autoscaling.minReplicas exceeds autoscaling.maxReplicas" }}
 {{- end }}
-{{- if eq $scaling.mode "hpa" }}
+{{- if .Values.stopped }}
+{{- /* An autoscaler could start the workers again. */}}
+{{- else if eq $scaling.mode "hpa" }}
 apiVersion: autoscaling/v2
 kind: HorizontalPodAutoscaler
 metadata:

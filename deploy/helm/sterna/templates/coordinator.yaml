@@ -9,7 +9,7 @@ metadata:
   labels: {{- include "sterna.labels" $coordinator | nindent 4 }}
 spec:
   serviceName: {{ $name }}-coordinator
-  replicas: {{ .Values.coordinator.replicas }}
+  replicas: {{ if .Values.stopped }}0{{ else }}{{ .Values.coordinator.replicas }}{{ end }}
   # No coordinator is ready before the others have started.
   podManagementPolicy: Parallel
   # Lets a restarted coordinator catch up before a rolling update stops the next one.
@@ -18,7 +18,7 @@ spec:
     matchLabels: {{- include "sterna.selector" $coordinator | nindent 6 }}
   template:
     metadata:
-      # Without the chart version, which would restart the coordinators before the workers.
+      # Without the chart version, so that a new chart alone restarts no coordinator.
       labels: {{- include "sterna.podLabels" $coordinator | nindent 8 }}
       annotations: {{- toYaml .Values.coordinator.podAnnotations | nindent 8 }}
     spec:

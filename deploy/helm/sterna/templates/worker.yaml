@@ -15,7 +15,9 @@ metadata:
   name: {{ $name }}-worker
   labels: {{- include "sterna.labels" $worker | nindent 4 }}
 spec:
-  {{- if eq .Values.autoscaling.mode "none" }}
+  {{- if .Values.stopped }}
+  replicas: 0
+  {{- else if eq .Values.autoscaling.mode "none" }}
   replicas: {{ .Values.worker.replicas }}
   {{- end }}
   selector:
