@@ -23,6 +23,7 @@ ADDRESSES = ",".join(COORDINATORS.values())
 # The addresses of the cluster to which the current thread sends commands.
 CLUSTER = ContextVar("cluster", default=ADDRESSES)
 TIMEOUT_SECONDS = 300
+NO_LEADER_EXIT_CODE = 20
 MARIADB_OPTIONS = [
     "--no-defaults",
     "--basedir=/usr",
@@ -33,6 +34,12 @@ MARIADB_CLIENT_OPTIONS = ["--no-defaults", "-uroot", "-h127.0.0.1"]
 
 Json = dict[str, Any]
 Process = subprocess.Popen[bytes]
+
+
+class CommandError(Exception):
+    def __init__(self, ran: subprocess.CompletedProcess[str]) -> None:
+        super().__init__(f"{ran.args} exited with {ran.returncode}:\n{ran.stdout}{ran.stderr}")
+        self.exit_code = ran.returncode
 
 
 def enter() -> None:
@@ -60,7 +67,7 @@ def run(command: Sequence[str], exit_code: int = 0) -> str:
         command, capture_output=True, text=True, timeout=TIMEOUT_SECONDS, check=False
     )
     if ran.returncode != exit_code:
-        raise RuntimeError(f"{command} exited with {ran.returncode}:\n{ran.stdout}{ran.stderr}")
+        raise CommandError(ran)
     return ran.stdout
 
 
@@ -91,12 +98,14 @@ def sterna(*args: str, exit_code: int = 0) -> str:
 
 
 def query(*args: str) -> str:
-    """Runs a command that only reads, and repeats it if a busy machine has caused an election."""
-    try:
-        return sterna(*args, "-o", "json")
-    except RuntimeError:
-        wait_for_leader()
-        return sterna(*args, "-o", "json")
+    """Runs a command that only reads, and repeats it while a busy machine causes elections."""
+    deadline = time.monotonic() + TIMEOUT_SECONDS
+    while True:
+        try:
+            return sterna(*args, "-o", "json")
+        except CommandError as error:
+            if error.exit_code != NO_LEADER_EXIT_CODE or time.monotonic() > deadline:
+                raise
 
 
 def status(job: str) -> Json:
