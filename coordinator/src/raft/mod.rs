@@ -203,6 +203,7 @@ impl Consensus {
         let known = helper.get_initial_state().await.map_err(library)?;
         // Fails now if stored state of an older format cannot be converted.
         stores.machine.draft()?;
+        storage::format_marker::mark(&stores.log)?;
         let last = stores.log.last_log_id()?;
         let empty = last.is_none() && *known.vote_ref() == types_and_encoding::Vote::default();
         let membership = known.membership_state.effective().membership().clone();

@@ -34,6 +34,19 @@ impl Consensus {
     /// membership change or a proposal whose caller has stopped waiting.
     pub async fn change_state<T: Send + 'static>(
         &self,
+        change: impl FnMut(&mut State) -> T + Send + 'static,
+    ) -> Result<T, ProposeError> {
+        // A change of many entries can outlast its caller's deadline. If it were cancelled, every
+        // repetition would start again from its first entry.
+        let consensus = self.clone();
+        let changing = tokio::spawn(async move { consensus.change_in_turn(change).await });
+        changing
+            .await
+            .unwrap_or_else(|error| Err(ProposeError::Stopped(error.to_string())))
+    }
+
+    async fn change_in_turn<T: Send + 'static>(
+        &self,
         mut change: impl FnMut(&mut State) -> T + Send + 'static,
     ) -> Result<T, ProposeError> {
         let turn = timeout(PROPOSE_DEADLINE, self.inner.proposing.lock()).await;

@@ -1,34 +1,53 @@
 //! Records in the log file which format it may contain, so that an older release refuses the state
 //! directory before it reads or changes anything.
+//!
+//! Only a coordinator that could read the state marks the file. Saving a snapshot or a failed start
+//! leaves the directory to the older release.
 
-use redb::{ReadableTable, TableDefinition, TableHandle, TypeName, WriteTransaction};
+use redb::{TableDefinition, TableHandle, TypeName, UntypedTableHandle};
 
-use super::log_store::{META, put_meta};
-use super::redb_file::{DiskError, verify_checksum};
-use crate::raft::types_and_encoding::{decode, encode};
+use super::log_store::{LogStore, put_meta};
+use super::redb_file::DiskError;
+use crate::raft::types_and_encoding::encode;
 
 const FORMAT_KEY: &str = "format";
 
-/// The releases that wrote format 1 check no format number. They kept their metadata in this table, and
-/// report its type if it is not the one that they expect.
-const FORMAT1_META: TableDefinition<(), Refusal> = TableDefinition::new("meta");
+type MetaTable = TableDefinition<'static, &'static str, &'static [u8]>;
+const MARKED_META: MetaTable = TableDefinition::new("metadata");
+const UNMARKED_META: MetaTable = TableDefinition::new("meta");
+/// The releases that wrote format 1 check no format number, but report the type of their metadata table
+/// if it is not the one that they expect.
+const REFUSAL: TableDefinition<(), Refusal> = TableDefinition::new("meta");
 
-/// Marks the file with this release's format. Fails if a newer release has marked it.
-pub(super) fn claim(transaction: &WriteTransaction) -> Result<(), DiskError> {
-    let tables = Vec::from_iter(transaction.list_tables()?);
-    let exists = |name: &str| tables.iter().any(|table| table.name() == name);
-    if !exists(META.name()) {
-        if exists(FORMAT1_META.name()) {
-            let old = TableDefinition::<&str, &[u8]>::new(FORMAT1_META.name());
-            transaction.rename_table(old, META)?;
+/// Returns the metadata table of a log file that has these tables.
+pub(super) fn meta_table(mut tables: impl Iterator<Item = UntypedTableHandle>) -> MetaTable {
+    if tables.any(|table| table.name() == MARKED_META.name()) {
+        MARKED_META
+    } else {
+        UNMARKED_META
+    }
+}
+
+/// Returns the format with which the file is marked. Fails if a newer release has marked it.
+pub(super) fn read_format(log: &LogStore) -> Result<Option<u32>, DiskError> {
+    let format = log.meta(FORMAT_KEY)?;
+    format.map(store::check_format).transpose()?;
+    Ok(format)
+}
+
+/// Marks the file with this release's format. Blocks the thread.
+pub(crate) fn mark(log: &LogStore) -> Result<(), DiskError> {
+    let format = read_format(log)?;
+    if format == Some(store::FORMAT) {
+        return Ok(());
+    }
+    log.disk().write(|transaction| {
+        if format.is_none() {
+            transaction.rename_table(UNMARKED_META, MARKED_META)?;
+            transaction.open_table(REFUSAL)?;
         }
-        transaction.open_table(FORMAT1_META)?;
-    }
-    if let Some(record) = transaction.open_table(META)?.get(FORMAT_KEY)? {
-        let format = decode(verify_checksum(FORMAT_KEY, record.value())?);
-        store::check_format(format.map_err(DiskError::damaged)?)?;
-    }
-    put_meta(transaction, FORMAT_KEY, &encode(&store::FORMAT))
+        put_meta(transaction, FORMAT_KEY, &encode(&store::FORMAT))
+    })
 }
 
 /// A value type whose name is the message that those releases print.
@@ -64,34 +83,34 @@ impl redb::Value for Refusal {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::storage::log_store::LogStore;
 
-    const OLD_META: TableDefinition<&str, &[u8]> = TableDefinition::new("meta");
+    fn opens_in_format1(log: &LogStore) -> bool {
+        let opened = log
+            .disk()
+            .read(|transaction| Ok(transaction.open_table(UNMARKED_META).is_ok()));
+        opened.expect("a readable file")
+    }
 
     #[test]
-    fn the_log_keeps_its_metadata_and_refuses_other_releases() {
+    fn a_marked_log_keeps_its_metadata_and_refuses_other_releases() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("log.redb");
         let open = || LogStore::open(&path, Default::default(), &Default::default());
         let log = open().expect("a new log");
-        let as_format1 = log.disk().write(|transaction| {
-            put_meta(transaction, "name", &encode(&"c1"))?;
-            transaction.delete_table(FORMAT1_META)?;
-            Ok(transaction.rename_table(META, OLD_META)?)
-        });
-        assert_eq!(as_format1, Ok(()));
-        log.disk().close();
+        let put = |key, value: Vec<u8>| {
+            log.disk()
+                .write(|transaction| put_meta(transaction, key, &value))
+        };
+        assert_eq!(put("name", encode(&"c1")), Ok(()));
+        assert!(opens_in_format1(&log));
 
-        let log = open().expect("an old log");
+        assert_eq!(mark(&log), Ok(()));
+        assert!(!opens_in_format1(&log));
         assert_eq!(log.meta("name"), Ok(Some("c1".to_owned())));
-        let newer = store::FORMAT + 1;
-        let marked = log.disk().write(|transaction| {
-            assert!(transaction.open_table(OLD_META).is_err());
-            put_meta(transaction, FORMAT_KEY, &encode(&newer))
-        });
-        assert_eq!(marked, Ok(()));
-        log.disk().close();
 
+        let newer = store::FORMAT + 1;
+        assert_eq!(put(FORMAT_KEY, encode(&newer)), Ok(()));
+        log.disk().close();
         let refusal = DiskError::NewerFormat(store::StoreError::NewerFormat(newer));
         assert_eq!(open().err(), Some(refusal));
     }

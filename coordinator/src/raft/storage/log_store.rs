@@ -20,6 +20,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 
+use super::format_marker::{meta_table, read_format};
 use super::log_cache::LogCache;
 use super::redb_file::{
     DiskError, FatalDiskError, RedbFile, add_checksum, run_blocking, verify_checksum,
@@ -30,7 +31,6 @@ use crate::raft::types_and_encoding::{
 };
 
 const LOG: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
-pub(super) const META: TableDefinition<&str, &[u8]> = TableDefinition::new("metadata");
 pub(crate) const VOTE_KEY: &str = "vote";
 const COMMITTED_KEY: &str = "committed";
 const PURGED_KEY: &str = "purged";
@@ -74,7 +74,7 @@ impl LogStore {
     ) -> Result<LogStore, DiskError> {
         let disk = RedbFile::open(path, CACHE_BYTES, fatal_error, io_hooks)?;
         let entries = disk.write(|transaction| {
-            super::format_marker::claim(transaction)?;
+            transaction.open_table(meta_table(transaction.list_tables()?))?;
             Ok(transaction.open_table(LOG)?.len()?)
         })?;
         let store = LogStore {
@@ -87,6 +87,7 @@ impl LogStore {
                 appended_bytes: AtomicU64::new(0),
             }),
         };
+        read_format(&store)?;
         *store.committed() = store.meta(COMMITTED_KEY)?;
         Ok(store)
     }
@@ -163,7 +164,7 @@ impl LogStore {
         key: &'static str,
     ) -> Result<Option<T>, DiskError> {
         self.shared.disk.read(|transaction| {
-            let table = transaction.open_table(META)?;
+            let table = transaction.open_table(meta_table(transaction.list_tables()?))?;
             let Some(record) = table.get(key)? else {
                 return Ok(None);
             };
@@ -288,7 +289,7 @@ pub(super) fn put_meta(
     body: &[u8],
 ) -> Result<(), DiskError> {
     transaction
-        .open_table(META)?
+        .open_table(meta_table(transaction.list_tables()?))?
         .insert(key, add_checksum(body).as_slice())?;
     Ok(())
 }
