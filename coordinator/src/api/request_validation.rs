@@ -1,7 +1,7 @@
 //! Validates and bounds client requests before they reach the Raft log.
 //!
-//! Every coordinator applies a committed entry, and applies it again at every start. An entry that cannot be
-//! replicated or applied would therefore stop the whole cluster for good.
+//! Every coordinator keeps the replicated state in memory, so an unbounded request would burden the
+//! whole cluster for as long as its job exists.
 
 use common::base::error_code::{Code, Failure};
 use common::base::id::JobUid;
