@@ -278,7 +278,9 @@ async fn submit(addresses: &[String]) {
     };
     for attempt in 0.. {
         let address = &addresses[attempt % addresses.len()];
-        if let Ok(mut client) = AdminClient::connect(format!("http://{address}")).await
+        if let Ok(mut client) = proto::transport::connect_plaintext(address)
+            .await
+            .map(AdminClient::new)
             && client.submit_job(request.clone()).await.is_ok()
         {
             return;
@@ -296,12 +298,15 @@ async fn wait_for_status(addresses: &[String], done: impl Fn(&JobStatus) -> bool
     loop {
         let address = &addresses[attempt % addresses.len()];
         attempt += 1;
-        if let Ok(client) = AdminClient::connect(format!("http://{address}")).await
+        if let Ok(client) = proto::transport::connect_plaintext(address)
+            .await
+            .map(AdminClient::new)
             && let Ok(reply) = client
                 .max_decoding_message_size(MESSAGE_BYTES_MAX)
                 .get_job(request.clone())
                 .await
-            && let Ok(status) = from_json::<JobStatus>("status", &reply.into_inner().json)
+            && let Ok(json) = proto::read_pages(reply.into_inner()).await
+            && let Ok(status) = from_json::<JobStatus>("status", &json)
         {
             if done(&status) {
                 return status;

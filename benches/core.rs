@@ -197,5 +197,7 @@ fn prepared_report(n: u32, state: &State) -> WorkerReport {
         progress: Vec::new(),
         memory_bytes: 0,
         seq: 1,
+        throttle: Default::default(),
+        observations: Default::default(),
     }
 }

@@ -42,7 +42,10 @@ pub async fn run_worker(n: u32, addresses: Vec<String>, partitions: u32) {
 }
 
 async fn run_session(n: u32, address: &str, partitions: u32) {
-    let Ok(client) = WorkerClient::connect(format!("http://{address}")).await else {
+    let Ok(client) = proto::transport::connect_plaintext(address)
+        .await
+        .map(WorkerClient::new)
+    else {
         return;
     };
     let mut client = client.max_decoding_message_size(MESSAGE_BYTES_MAX);
@@ -88,6 +91,8 @@ fn initial_report(n: u32) -> WorkerReport {
         progress: Vec::new(),
         memory_bytes: 0,
         seq: 0,
+        throttle: Default::default(),
+        observations: Default::default(),
     }
 }
 

@@ -2,12 +2,9 @@
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let files = [
-        "sterna/v1/worker.proto",
-        "sterna/v1/admin.proto",
-        "sterna/v1/raft.proto",
-        "sterna/v1/transfer.proto",
-        "sterna/v1/operator.proto",
-        "sterna/v1/jobs.proto",
+        "sterna/cluster/v1/worker.proto",
+        "sterna/cluster/v1/admin.proto",
+        "sterna/cluster/v1/raft.proto",
     ];
     for file in files {
         println!("cargo::rerun-if-changed={file}");

@@ -13,16 +13,12 @@ use common::base::error_code::{Code, Failure};
 use common::base::limits::{CONNECT_DEADLINE_MS, MESSAGE_BYTES_MAX};
 use common::plan::objects::omission_script::OmissionScript;
 use common::protocol::table_sync::SyncRequest;
-use common::spec::job::{JobSpec, JobSpecExtension, RewriteOverrides, RewritePreview};
+use common::spec::job::{JobSpec, RewriteOverrides, RewritePreview};
 use control::state::RepairOwner;
-use control::status::{JobStatus, JobStatusExtension, JobsStatus, SpecStatus, StepProgress};
+use control::status::{JobStatus, JobsStatus, SpecStatus};
 use proto::discovery::{KnownCoordinators, members_in};
 use proto::tls::ClusterTls;
 use proto::v1::admin_client::AdminClient;
-use proto::v1::jobs_client::JobsClient;
-use proto::v1::operator_client::OperatorClient;
-use proto::v1::transfer_client::TransferClient;
-use proto::v1::users_client::UsersClient;
 use proto::{transport, v1};
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep, timeout};
@@ -39,10 +35,7 @@ use crate::output;
 use crate::output::error::Result;
 
 /// gRPC client for one coordinator's admin service.
-pub type AdminStub = AdminClient<Link>;
-pub type OperatorStub = OperatorClient<Link>;
-/// A connection to one coordinator.
-type Link = InterceptedService<Channel, RequestHeaders>;
+pub type AdminStub = AdminClient<InterceptedService<Channel, RequestHeaders>>;
 
 /// Adds the client's token, if any, and the expected cluster to each request.
 #[derive(Clone)]
@@ -88,7 +81,7 @@ pub struct ClusterClient {
 struct Connections {
     tls: Option<ClusterTls>,
     token: Option<AsciiMetadataValue>,
-    links: BTreeMap<String, Link>,
+    links: BTreeMap<String, AdminStub>,
     /// The address that served the last request. It is tried first.
     preferred: Option<String>,
 }
@@ -159,7 +152,7 @@ impl ClusterClient {
     }
 
     /// Returns the connection to `address`, which is opened on first use.
-    fn link(&self, address: &str) -> Result<Link> {
+    fn link(&self, address: &str) -> Result<AdminStub> {
         let mut connections = self.connections();
         if let Some(link) = connections.links.get(address) {
             return Ok(link.clone());
@@ -183,7 +176,8 @@ impl ClusterClient {
             known: self.known.clone(),
             address: address.into(),
         };
-        let link = InterceptedService::new(channel, headers);
+        let link = AdminClient::with_interceptor(channel, headers)
+            .max_decoding_message_size(MESSAGE_BYTES_MAX);
         connections.links.insert(address.to_owned(), link.clone());
         Ok(link)
     }
@@ -226,28 +220,20 @@ impl ClusterClient {
         &self,
         request: impl AsyncFn(AdminStub) -> std::result::Result<Response<v1::JsonReply>, Status>,
     ) -> Result<T> {
-        let reply = self
-            .try_each(&async |channel: Link| request(admin_stub(channel)).await)
-            .await?;
-        decode_reply(&reply.into_inner())
+        decode_reply(&self.call_raw(request).await?)
     }
 
-    /// Like [`ClusterClient::call`], for the operator service. Returns the undecoded response.
-    pub async fn call_operator<R>(
+    /// Like [`ClusterClient::call`], but returns the undecoded response.
+    pub async fn call_raw<R>(
         &self,
-        request: impl AsyncFn(OperatorStub) -> std::result::Result<Response<R>, Status>,
+        request: impl AsyncFn(AdminStub) -> std::result::Result<Response<R>, Status>,
     ) -> Result<R> {
-        let stub =
-            |channel| OperatorClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
-        Ok(self
-            .try_each(&async |channel: Link| request(stub(channel)).await)
-            .await?
-            .into_inner())
+        self.try_each(&request).await.map(Response::into_inner)
     }
 
     async fn try_each<R>(
         &self,
-        request: &impl AsyncFn(Link) -> std::result::Result<Response<R>, Status>,
+        request: &impl AsyncFn(AdminStub) -> std::result::Result<Response<R>, Status>,
     ) -> Result<Response<R>> {
         let started = Instant::now();
         loop {
@@ -314,49 +300,20 @@ impl ClusterClient {
     }
 
     pub async fn job_status(&self, name: &str) -> Result<JobStatus> {
-        let reply = self
-            .try_each(&async |channel: Link| Box::pin(fetch_status(channel, name)).await)
-            .await?;
-        decode_reply(&reply.into_inner())
-    }
-
-    /// Like [`ClusterClient::job_status`], with the state of each table.
-    pub async fn extended_status(&self, name: &str) -> Result<(JobStatus, JobStatusExtension)> {
-        self.status_with(name).await
-    }
-
-    async fn status_with<E: DeserializeOwned>(&self, name: &str) -> Result<(JobStatus, E)> {
-        let reply = self
-            .try_each(&async |channel: Link| Box::pin(fetch_status(channel, name)).await)
-            .await?
-            .into_inner();
-        Ok((decode_reply(&reply)?, decode_reply(&reply)?))
-    }
-
-    /// Like [`ClusterClient::job_status`], with the progress of index builds and verification.
-    pub async fn status_and_steps(&self, name: &str) -> Result<(JobStatus, Vec<StepProgress>)> {
-        /// Skips the state of each table, because callers poll often.
-        #[derive(serde::Deserialize)]
-        struct Steps {
-            #[serde(default)]
-            steps: Vec<StepProgress>,
-        }
-        let (status, Steps { steps }) = self.status_with(name).await?;
-        Ok((status, steps))
+        self.call(async |admin: AdminStub| Box::pin(fetch_status(admin, name)).await)
+            .await
     }
 
     /// Revokes all certificates and the token of a user.
     pub async fn revoke_user(&self, name: &str) -> Result<serde_json::Value> {
-        let request = async |channel: Link| {
-            let name = name.to_owned();
-            UsersClient::new(channel)
-                .revoke_user(v1::UserRequest { name })
-                .await
+        let request = v1::UserRequest {
+            name: name.to_owned(),
         };
-        decode_reply(&self.try_each(&request).await?.into_inner())
+        self.call(async |mut admin: AdminStub| admin.revoke_user(request.clone()).await)
+            .await
     }
 
-    /// Returns the job's current options.
+    /// Returns the job's current options and its group.
     pub async fn spec(&self, name: &str) -> Result<JobSpec> {
         Ok(self.spec_status(name).await?.spec)
     }
@@ -364,7 +321,11 @@ impl ClusterClient {
     /// Returns the job's options, and the job file's throttling settings if `sterna set` has
     /// overridden them.
     pub async fn spec_status(&self, name: &str) -> Result<SpecStatus> {
-        self.get_spec(name).await
+        let request = v1::GetJobRequest {
+            job: name.to_owned(),
+        };
+        self.call(async |mut admin: AdminStub| admin.get_spec(request.clone()).await)
+            .await
     }
 
     /// Returns the tables of unknown ownership that a verification has compared.
@@ -372,27 +333,17 @@ impl ClusterClient {
         if job.verify.is_none() {
             return Ok(Vec::new());
         }
-        Ok(self.spec_extension(&job.job).await?.shared_tables)
-    }
-
-    /// Returns the job's place in its group and, for a verification, its shared tables.
-    pub async fn spec_extension(&self, name: &str) -> Result<JobSpecExtension> {
-        self.get_spec(name).await
+        Ok(self.spec_status(&job.job).await?.found_shared_tables)
     }
 
     /// Returns the job names of a group's members, or none if `name` is a job.
     pub async fn member_names(&self, name: &str) -> Result<Vec<String>> {
-        let (_, extension) = Box::pin(self.extended_status(name)).await?;
-        Ok(extension.members.into_iter().map(|it| it.job).collect())
-    }
-
-    async fn get_spec<T: DeserializeOwned>(&self, name: &str) -> Result<T> {
-        let job = name.to_owned();
-        self.call(async |mut admin: AdminStub| {
-            let job = job.clone();
-            admin.get_spec(v1::GetJobRequest { job }).await
-        })
-        .await
+        let status = Box::pin(self.job_status(name)).await?;
+        Ok(status
+            .members
+            .into_iter()
+            .map(|member| member.job)
+            .collect())
     }
 
     /// Returns the definitions that the job has not migrated so far.
@@ -434,41 +385,19 @@ impl ClusterClient {
             .await
     }
 
-    /// Like [`ClusterClient::submit`], with further options.
-    pub async fn submit_with(
-        &self,
-        spec: &JobSpec,
-        extension: &JobSpecExtension,
-        uid: &str,
-    ) -> Result<()> {
-        if extension.is_default() {
-            return self.submit(spec, uid).await.map(drop);
-        }
-        let request = v1::SubmitJobRequest {
-            spec: proto::to_extended_json(spec, extension),
-            uid: uid.to_owned(),
-        };
-        let submit = async |channel: Link| jobs_stub(channel).submit_job(request.clone()).await;
-        self.try_each(&submit).await.map(drop)
-    }
-
     /// Submits all members of a group, or none. Their uids derive from `uid` and their names.
-    pub async fn submit_group(
-        &self,
-        members: &[(JobSpec, JobSpecExtension)],
-        uid: &str,
-    ) -> Result<()> {
-        let group = members.first().and_then(|(_, it)| it.group.as_ref());
-        let member = |(spec, extension): &(JobSpec, JobSpecExtension)| v1::SubmitJobRequest {
-            spec: proto::to_extended_json(spec, extension),
+    pub async fn submit_group(&self, members: &[JobSpec], uid: &str) -> Result<()> {
+        let group = members.first().and_then(|spec| spec.group.as_ref());
+        let member = |spec: &JobSpec| v1::SubmitJobRequest {
+            spec: proto::to_json(spec),
             uid: member_uid(uid, &spec.name),
         };
         let request = v1::SubmitGroupRequest {
             group: group.map(|it| it.name.clone()).unwrap_or_default(),
             members: members.iter().map(member).collect(),
         };
-        let submit = async |channel: Link| jobs_stub(channel).submit_group(request.clone()).await;
-        self.try_each(&submit).await.map(drop)
+        let submit = async |mut admin: AdminStub| admin.submit_group(request.clone()).await;
+        self.call_raw(submit).await.map(drop)
     }
 
     /// Changes the options of a job that has not ended.
@@ -528,8 +457,8 @@ impl ClusterClient {
             job: job.to_owned(),
             tables: tables.to_vec(),
         };
-        let send = async |channel: Link| admin_stub(channel).reload_tables(request.clone()).await;
-        let reply = self.try_each(&send).await?.into_inner();
+        let send = async |mut admin: AdminStub| admin.reload_tables(request.clone()).await;
+        let reply = self.call_raw(send).await?;
         let unknown: Unknown = decode_reply(&reply)?;
         Ok((decode_reply(&reply)?, unknown.unknown_patterns))
     }
@@ -539,22 +468,18 @@ impl ClusterClient {
         let request = v1::GetJobRequest {
             job: job.to_owned(),
         };
-        let get =
-            async |channel: Link| jobs_stub(channel).get_resync_preview(request.clone()).await;
-        decode_reply(self.try_each(&get).await?.get_ref())
+        let get = async |mut admin: AdminStub| admin.get_resync_preview(request.clone()).await;
+        self.call(get).await
     }
 
     pub async fn resync(&self, job: &str, overrides: RewriteOverrides) -> Result<JobStatus> {
-        if !overrides.is_default() {
-            let request = v1::JobRequest {
-                job: job.to_owned(),
-                options: proto::to_json(&overrides),
-            };
-            let resync = async |channel: Link| jobs_stub(channel).resync_job(request.clone()).await;
-            return decode_reply(self.try_each(&resync).await?.get_ref());
-        }
-        let request = v1::ResyncJobRequest {
+        let request = v1::JobRequest {
             job: job.to_owned(),
+            // The audit log shows the options.
+            options: match overrides.is_default() {
+                true => Vec::new(),
+                false => proto::to_json(&overrides),
+            },
         };
         self.call(async |mut admin: AdminStub| admin.resync_job(request.clone()).await)
             .await
@@ -570,8 +495,8 @@ impl ClusterClient {
             job: verified.to_owned(),
             options: proto::to_json(repair),
         };
-        let get = async |channel: Link| jobs_stub(channel).get_repair_owners(request.clone()).await;
-        decode_reply(self.try_each(&get).await?.get_ref())
+        let get = async |mut admin: AdminStub| admin.get_repair_owners(request.clone()).await;
+        self.call(get).await
     }
 
     pub async fn sync_tables(&self, job: &str, request: &SyncRequest) -> Result<()> {
@@ -579,16 +504,14 @@ impl ClusterClient {
             job: job.to_owned(),
             options: proto::to_json(request),
         };
-        let sync = async |channel: Link| jobs_stub(channel).sync_tables(request.clone()).await;
-        self.try_each(&sync).await.map(drop)
+        let sync = async |mut admin: AdminStub| admin.sync_tables(request.clone()).await;
+        self.call_raw(sync).await.map(drop)
     }
 
     /// Opens a stream of events, with one JSON object in each message.
     pub async fn events(&self, request: v1::EventsRequest) -> Result<Streaming<v1::JsonReply>> {
-        let response = self
-            .try_each(&async |channel: Link| admin_stub(channel).events(request.clone()).await)
-            .await?;
-        Ok(response.into_inner())
+        self.call_raw(async |mut admin: AdminStub| admin.events(request.clone()).await)
+            .await
     }
 }
 
@@ -597,16 +520,9 @@ fn retry_deadline(code: Code) -> Duration {
     match code {
         Code::NoLeader => NO_LEADER_DEADLINE,
         Code::NotAuthenticated => REJECTED_DEADLINE,
+        Code::VersionMismatch => Duration::ZERO,
         _ => UNREACHABLE_DEADLINE,
     }
-}
-
-fn admin_stub(channel: Link) -> AdminStub {
-    AdminClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX)
-}
-
-fn jobs_stub(channel: Link) -> JobsClient<Link> {
-    JobsClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX)
 }
 
 pub fn decode_reply<T: DeserializeOwned>(reply: &v1::JsonReply) -> Result<T> {
@@ -614,27 +530,16 @@ pub fn decode_reply<T: DeserializeOwned>(reply: &v1::JsonReply) -> Result<T> {
         .map_err(|error| Failure::new(Code::Internal, error.to_string()))
 }
 
-/// Fetches a job's status in pages, or in one message from a coordinator of an older version.
+/// Fetches all pages of a job's status.
 async fn fetch_status(
-    channel: Link,
+    mut admin: AdminStub,
     job: &str,
 ) -> std::result::Result<Response<v1::JsonReply>, Status> {
     let request = v1::GetJobRequest {
         job: job.to_owned(),
     };
-    let (metadata, mut pages, extensions) = match TransferClient::new(channel.clone())
-        .get_job_status(request.clone())
-        .await
-    {
-        Err(status) if status.code() == tonic::Code::Unimplemented => {
-            return admin_stub(channel).get_job(request).await;
-        }
-        pages => pages?.into_parts(),
-    };
-    let mut json = Vec::new();
-    while let Some(page) = proto::next_page(&mut pages).await? {
-        json.extend(page);
-    }
+    let (metadata, pages, extensions) = admin.get_job(request).await?.into_parts();
+    let json = proto::read_pages(pages).await?;
     Ok(Response::from_parts(
         metadata,
         v1::JsonReply { json },
@@ -667,6 +572,11 @@ pub fn rpc_failure(address: &str, status: &Status) -> Failure {
 }
 
 fn classify_status(address: &str, status: &Status) -> RequestError {
+    if let Some(mut failure) = transport::version_mismatch(status) {
+        failure.what.insert_str(0, &format!("{address}: "));
+        // Another coordinator may have this version.
+        return RequestError::Retryable(failure);
+    }
     if let Some(failure) =
         proto::failure_from_status(status).or_else(|| transport::connection_failure(status))
     {
@@ -692,7 +602,6 @@ fn classify_status(address: &str, status: &Status) -> RequestError {
         tonic::Code::FailedPrecondition => {
             RequestError::Retryable(Failure::new(Code::NoLeader, what))
         }
-        tonic::Code::Unimplemented => RequestError::Permanent(Failure::new(Code::NotBuilt, what)),
         _ => RequestError::Permanent(Failure::new(Code::Internal, what)),
     }
 }

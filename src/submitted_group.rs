@@ -5,7 +5,7 @@
 use common::base::error_code::{Code, Failure};
 use common::cutover::Side;
 use common::engine::server_url::ServerUrl;
-use common::spec::group::expansion::{GroupSpec, MemberJob};
+use common::spec::group::expansion::GroupSpec;
 use common::spec::group::{GroupKind, GroupMember};
 use common::spec::job::JobSpec;
 use control::state::{Intent, Phase};
@@ -36,7 +36,7 @@ impl SubmittedGroup {
         let Some(first) = names.first() else {
             return Ok(None);
         };
-        let primary = Box::pin(client.spec_extension(first)).await?.group;
+        let primary = Box::pin(client.spec(first)).await?.group;
         let mut members = Vec::new();
         for name in &names {
             members.push(Box::pin(client.job_status(name)).await?);
@@ -72,7 +72,7 @@ impl SubmittedGroup {
         template: &JobSpec,
         group: &GroupSpec,
         listed: &[String],
-    ) -> Result<Vec<MemberJob>> {
+    ) -> Result<Vec<JobSpec>> {
         let listed = if self.is_closed() { &[] } else { listed };
         let mut databases = Vec::new();
         if let GroupKind::Server(selection) = &group.kind {
@@ -93,12 +93,12 @@ impl SubmittedGroup {
     /// they refuse a change, which then reaches no other member.
     pub fn pair_with<'a>(
         &'a self,
-        wanted: &'a [MemberJob],
+        wanted: &'a [JobSpec],
     ) -> Result<Vec<(&'a JobStatus, &'a JobSpec)>> {
         let mut pairs = Vec::new();
         for job in self.unfinished().filter(|job| job.intent != Intent::Cancel) {
-            match wanted.iter().find(|(spec, _)| spec.name == job.job) {
-                Some((spec, _)) => pairs.push((job, spec)),
+            match wanted.iter().find(|spec| spec.name == job.job) {
+                Some(spec) => pairs.push((job, spec)),
                 None if job.phase == Phase::Failed && self.can_remove_members(wanted) => {}
                 None => return Err(self.omitted_member(&job.job, wanted)),
             }
@@ -108,14 +108,14 @@ impl SubmittedGroup {
     }
 
     /// Returns whether the group moves a server, and `wanted` keeps one of its members.
-    fn can_remove_members(&self, wanted: &[MemberJob]) -> bool {
+    fn can_remove_members(&self, wanted: &[JobSpec]) -> bool {
         self.primary
             .iter()
             .any(|it| matches!(it.kind, GroupKind::Server(_)))
             && self.members.iter().any(|job| is_wanted(job, wanted))
     }
 
-    fn omitted_member(&self, job: &str, wanted: &[MemberJob]) -> Failure {
+    fn omitted_member(&self, job: &str, wanted: &[JobSpec]) -> Failure {
         let what = format!("the group has the unfinished member {job}, which these options omit");
         let mut failure = Failure::new(Code::OptionFixed, what);
         if self.can_remove_members(wanted) {
@@ -133,12 +133,10 @@ impl SubmittedGroup {
     pub async fn update_members(
         &self,
         client: &ClusterClient,
-        wanted: &[MemberJob],
+        wanted: &[JobSpec],
         report: impl Fn(&str),
     ) -> Result<bool> {
-        let primary = wanted
-            .first()
-            .and_then(|(_, extension)| extension.group.as_ref());
+        let primary = wanted.first().and_then(|spec| spec.group.as_ref());
         let is_cancelled =
             |job: &JobStatus| job.intent == Intent::Cancel || job.phase == Phase::Cancelled;
         if primary == self.primary.as_ref() && !self.members.iter().any(is_cancelled) {
@@ -155,6 +153,6 @@ impl SubmittedGroup {
     }
 }
 
-fn is_wanted(job: &JobStatus, wanted: &[MemberJob]) -> bool {
-    wanted.iter().any(|(spec, _)| spec.name == job.job)
+fn is_wanted(job: &JobStatus, wanted: &[JobSpec]) -> bool {
+    wanted.iter().any(|spec| spec.name == job.job)
 }

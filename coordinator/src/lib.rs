@@ -26,10 +26,6 @@ use control::state::State;
 use proto::tls::ClusterTls;
 use proto::transport::{self, Listener};
 use proto::v1::admin_server::AdminServer;
-use proto::v1::jobs_server::JobsServer;
-use proto::v1::operator_server::OperatorServer;
-use proto::v1::transfer_server::TransferServer;
-use proto::v1::users_server::UsersServer;
 use proto::v1::worker_server::WorkerServer;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
@@ -42,8 +38,7 @@ use tonic::transport::Server;
 
 pub use self::api::local_user_auth::is_same_user_or_root;
 use self::api::{
-    admin_service, http_monitoring, jobs_service, local_user_auth, member_discovery,
-    operator_service, transfer_service, worker_service,
+    admin_service, http_monitoring, local_user_auth, member_discovery, worker_service,
 };
 use self::dashboard::Dashboard;
 use self::leader::worker_sessions;
@@ -146,12 +141,7 @@ pub struct Coordinator {
 
 /// Starts a coordinator. It accepts requests immediately; [`Coordinator::role`] reports when a
 /// leader is elected.
-pub async fn start(config: CoordinatorConfig) -> Result<Coordinator, StartError> {
-    start_with_access(config, AccessConfig::default()).await
-}
-
-/// Like [`start`], with access control.
-pub async fn start_with_access(
+pub async fn start(
     config: CoordinatorConfig,
     access: AccessConfig,
 ) -> Result<Coordinator, StartError> {
@@ -284,20 +274,8 @@ async fn serve_grpc(
         .add_service(limited!(WorkerServer::new(
             worker_service::WorkerService::new(shared.clone(), inbox)
         )))
-        .add_service(limited!(TransferServer::new(
-            transfer_service::TransferService::new(shared.clone())
-        )))
         .add_service(limited!(AdminServer::new(
             admin_service::AdminService::new(shared.clone())
-        )))
-        .add_service(limited!(JobsServer::new(jobs_service::JobsService::new(
-            shared.clone()
-        ))))
-        .add_service(UsersServer::new(operator_service::OperatorService::new(
-            shared.clone(),
-        )))
-        .add_service(limited!(OperatorServer::new(
-            operator_service::OperatorService::new(shared.clone())
         )));
     let routes = routes
         .into_axum_router()

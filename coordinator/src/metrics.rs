@@ -37,21 +37,6 @@ const TICK_HISTOGRAM: (&str, &str) = (
     "Time that the leader spent computing the commands of one scheduling tick",
 );
 
-/// Name and help text of a gauge that the released [`Metric`] cannot list.
-const TABLE_STATES: (&str, &str) = ("sterna_tables", "Number of the job's tables in each state");
-const POLICY_INVALID: (&str, &str) = (
-    "sterna_policy_invalid",
-    "1 while the worker cannot load its policy file; exported by the leader only",
-);
-const QUEUE_POSITION: (&str, &str) = (
-    "sterna_job_queue_position",
-    "The job's position in the admission queue, or 0; exported by the leader only",
-);
-const CUTOVER_UNFINISHED: (&str, &str) = (
-    "sterna_cutover_unfinished",
-    "1 while a cutover is stuck after its commit point or in its rollback; exported by the leader only",
-);
-
 macro_rules! metrics {
     ($( $name:ident = $text:literal, $kind:ident: $help:literal; )*) => {
         /// A gauge or counter that the coordinator exports.
@@ -125,6 +110,11 @@ metrics! {
     WorkersDesired = "sterna_workers_desired", Gauge: "Workers that raise the rate of the active jobs, or are worth trying; exported by the \
          leader only";
     TlsExpiry = "sterna_tls_expiry_timestamp_seconds", Gauge: "Unix time at which this process's certificate or the CA's expires; absent without TLS";
+    PolicyInvalid = "sterna_policy_invalid", Gauge: "1 while the worker cannot load its policy file; exported by the leader only";
+    QueuePosition = "sterna_job_queue_position", Gauge: "The job's position in the admission queue, or 0; exported by the leader only";
+    Tables = "sterna_tables", Gauge: "Number of the job's tables in each state";
+    CutoverUnfinished = "sterna_cutover_unfinished", Gauge: "1 while a cutover is stuck after its commit point or in its rollback; exported by the \
+         leader only";
 }
 
 type Labels = Vec<(&'static str, String)>;
@@ -189,24 +179,9 @@ impl Collector for StateCollector {
     fn encode(&self, mut encoder: DescriptorEncoder) -> Result<(), fmt::Error> {
         let stats = self.0.consensus.figures();
         let in_doubt = self.0.consensus.with_state(|state| self.1.observe(state));
-        let listed = Metric::ALL.iter().map(|metric| {
+        for metric in Metric::ALL {
+            let (name, help, kind) = (metric.as_str(), metric.help(), metric.kind());
             let samples = self.samples(*metric, &stats, &in_doubt);
-            ((metric.as_str(), metric.help()), metric.kind(), samples)
-        });
-        let gauges = [
-            (POLICY_INVALID, self.policy_samples()),
-            (QUEUE_POSITION, self.queue_samples()),
-            (
-                TABLE_STATES,
-                self.0.consensus.with_state(table_state_samples),
-            ),
-            (
-                CUTOVER_UNFINISHED,
-                self.stall_samples(|_, _, job, view| status::unfinished_cutover(job, view.now)),
-            ),
-        ];
-        let gauges = gauges.map(|(name, samples)| (name, MetricType::Gauge, samples));
-        for ((name, help), kind, samples) in listed.chain(gauges) {
             if samples.is_empty() {
                 continue;
             }
@@ -234,6 +209,12 @@ impl StateCollector {
         let single = |value: f64| vec![(Labels::new(), value)];
         let count = |counter: &std::sync::atomic::AtomicU64| counter.load(Ordering::Relaxed) as f64;
         match metric {
+            Metric::PolicyInvalid => self.policy_samples(),
+            Metric::QueuePosition => self.queue_samples(),
+            Metric::Tables => self.0.consensus.with_state(table_state_samples),
+            Metric::CutoverUnfinished => {
+                self.stall_samples(|_, _, job, view| status::unfinished_cutover(job, view.now))
+            }
             Metric::BuildInfo => {
                 let version = env!("CARGO_PKG_VERSION").to_owned();
                 let role = "coordinator".to_owned();
@@ -384,7 +365,7 @@ impl StateCollector {
         self.0.consensus.with_state(|state| {
             self.0.with_view(|view| {
                 let samples = state.workers().filter_map(|(id, worker)| {
-                    let is_invalid = view.report_extensions().get(&id)?.policy_error.is_some();
+                    let is_invalid = view.observations().get(&id)?.policy_error.is_some();
                     Some((
                         vec![("worker", worker.hello.name.clone())],
                         f64::from(u8::from(is_invalid)),
@@ -424,10 +405,7 @@ impl StateCollector {
 fn table_state_samples(state: &State) -> Samples {
     let mut counts = BTreeMap::<Labels, f64>::new();
     for (id, job) in newest_of_each_name(state) {
-        for table in status::JobStatusExtension::from_state(state, id)
-            .table_states
-            .into_values()
-        {
+        for table in status::table_states(state, id).into_values() {
             let labels = vec![("job", job.spec.name.clone()), ("state", table.state)];
             *counts.entry(labels).or_default() += 1.0;
         }

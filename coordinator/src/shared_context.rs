@@ -132,7 +132,6 @@ impl CoordinatorContext {
         if let Some(tls) = &self.tls {
             self.consensus.with_state(|state| {
                 tls.set_credentials(state.credentials());
-                tls.set_credentials_extension(state.credentials_extension());
             });
         }
     }

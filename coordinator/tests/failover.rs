@@ -44,7 +44,8 @@ impl InProcessCluster {
                 },
                 ..config(&dir.path().join(&name))
             };
-            let started = coordinator::start(CoordinatorConfig { name, ..config }).await;
+            let started =
+                coordinator::start(CoordinatorConfig { name, ..config }, Default::default()).await;
             members.push(Some(started.expect("the coordinator starts")));
         }
         InProcessCluster {

@@ -1,5 +1,4 @@
-//! Conversions between protobuf messages and the types of the `common` crate, including the
-//! throttling data that messages carry as JSON.
+//! Conversions between protobuf messages and the types of the `common` crate.
 //!
 //! A missing required field is an error that names the field; it is never replaced by a default.
 
@@ -10,10 +9,8 @@ use common::protocol::messages::WorkerHello;
 use common::protocol::messages::{
     Ack, Directive, Directives, UnitProgress, WaitTimes, WorkOrder, WorkUnitOutcome, WorkerReport,
 };
-use common::protocol::session_extension::{DirectivesExtension, ReportExtension};
 use common::row::digest::Digest;
 use common::schema::{KeyBound, KeyRange};
-use common::throttle::{ThrottleDirectives, ThrottleReport};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -234,7 +231,16 @@ impl v1::Directives {
             self_stop_ms: directives.self_stop_ms,
             heard: directives.heard,
             keep_ms: directives.keep_ms,
-            throttle: Vec::new(),
+            deferred_checkpoints: directives
+                .deferred_checkpoints
+                .iter()
+                .map(|job| job.0)
+                .collect(),
+            throttle: to_json(&directives.throttle),
+            job_resources: to_json(&directives.job_resources),
+            logs_to_measure: to_json(&directives.logs_to_measure),
+            shared_servers: to_json(&directives.shared_servers),
+            coordinators: to_json(&directives.coordinators),
         }
     }
 }
@@ -278,6 +284,16 @@ impl TryFrom<v1::Directives> for Directives {
             self_stop_ms: directives.self_stop_ms,
             heard: directives.heard,
             keep_ms: directives.keep_ms,
+            deferred_checkpoints: directives
+                .deferred_checkpoints
+                .into_iter()
+                .map(JobId)
+                .collect(),
+            throttle: from_json("throttle", &directives.throttle)?,
+            job_resources: from_json("job_resources", &directives.job_resources)?,
+            logs_to_measure: from_json("logs_to_measure", &directives.logs_to_measure)?,
+            shared_servers: from_json("shared_servers", &directives.shared_servers)?,
+            coordinators: from_json("coordinators", &directives.coordinators)?,
         })
     }
 }
@@ -430,7 +446,8 @@ impl v1::Report {
             progress: report.progress.into_iter().map(Into::into).collect(),
             memory_bytes: report.memory_bytes,
             seq: report.seq,
-            throttle: Vec::new(),
+            throttle: to_json(&report.throttle),
+            observations: to_json(&report.observations),
         }
     }
 }
@@ -464,70 +481,8 @@ impl TryFrom<v1::Report> for WorkerReport {
                 .collect::<Result<_>>()?,
             memory_bytes: report.memory_bytes,
             seq: report.seq,
+            throttle: from_json("throttle", &report.throttle)?,
+            observations: from_json("observations", &report.observations)?,
         })
-    }
-}
-
-impl v1::Directives {
-    pub fn with_orders(mut self, throttle: &ThrottleDirectives) -> v1::Directives {
-        if *throttle != ThrottleDirectives::default() {
-            self.throttle = to_json(throttle);
-        }
-        self
-    }
-
-    /// Sets the throttle directives and the extension, which share one field.
-    pub fn with_extension(
-        mut self,
-        throttle: &ThrottleDirectives,
-        extension: &DirectivesExtension,
-    ) -> v1::Directives {
-        self.throttle = crate::to_extended_json(throttle, extension);
-        self
-    }
-
-    pub fn extension(&self) -> Result<DirectivesExtension> {
-        decode_or_default(&self.throttle)
-    }
-
-    /// Decodes the throttle directives. Returns no limits if the field is empty, as it is from
-    /// older leaders.
-    pub fn orders(&self) -> Result<ThrottleDirectives> {
-        decode_or_default(&self.throttle)
-    }
-}
-
-impl v1::Report {
-    pub fn with_obeyed(mut self, throttle: &ThrottleReport) -> v1::Report {
-        self.throttle = to_json(throttle);
-        self
-    }
-
-    /// Sets the throttle report and the extension, which share one field.
-    pub fn with_extension(
-        mut self,
-        throttle: &ThrottleReport,
-        extension: &ReportExtension,
-    ) -> v1::Report {
-        self.throttle = crate::to_extended_json(throttle, extension);
-        self
-    }
-
-    pub fn extension(&self) -> Result<ReportExtension> {
-        decode_or_default(&self.throttle)
-    }
-
-    /// Decodes the throttle report. Returns `None` for older workers, which send none.
-    pub fn obeyed(&self) -> Result<Option<ThrottleReport>> {
-        decode_or_default(&self.throttle)
-    }
-}
-
-/// Decodes a `throttle` field, which older processes leave empty.
-fn decode_or_default<T: DeserializeOwned + Default>(throttle: &[u8]) -> Result<T> {
-    if throttle.is_empty() {
-        Ok(T::default())
-    } else {
-        from_json("throttle", throttle)
     }
 }

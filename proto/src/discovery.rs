@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use common::base::limits::COORDINATORS_KNOWN_MAX;
-use common::protocol::session_extension::ClusterMembers;
+use common::protocol::messages::ClusterMembers;
 use common::row::digest::RowHasher;
 use tonic::metadata::MetadataMap;
 
@@ -23,7 +23,7 @@ pub const CLUSTER_KEY: &str = "sterna-cluster";
 /// gRPC metadata key in which a response holds [`ClusterMembers`] as JSON.
 pub const MEMBERS_KEY: &str = "sterna-members-bin";
 
-/// Returns the members that a response names. A coordinator of an older version names none.
+/// Returns the members that a response names.
 pub fn members_in(metadata: &MetadataMap) -> Option<ClusterMembers> {
     from_json("members", &metadata.get_bin(MEMBERS_KEY)?.to_bytes().ok()?).ok()
 }

@@ -1,7 +1,7 @@
 //! The gRPC protocol between coordinators, workers and clients, and its authenticated transport.
 //!
-//! Message types are generated from `sterna/v1/*.proto` and converted to and from the types of
-//! `common`. No other crate depends on prost.
+//! Message types are generated from `sterna/cluster/v1/*.proto` and converted to and from the
+//! types of `common`. No other crate depends on prost.
 
 mod convert;
 pub mod discovery;
@@ -13,7 +13,7 @@ pub use self::convert::{ConvertError, from_json, to_json};
 /// Generated messages and services.
 #[allow(missing_docs, clippy::all)]
 pub mod v1 {
-    tonic::include_proto!("sterna.v1");
+    tonic::include_proto!("sterna.cluster.v1");
 }
 
 /// The request path of every method in the service descriptors.
@@ -58,20 +58,11 @@ pub async fn next_page(
     }
 }
 
-/// Encodes a released struct and its extension as one JSON object, from which each can be decoded.
-pub fn to_extended_json(
-    released: &impl serde::Serialize,
-    extension: &impl serde::Serialize,
-) -> Vec<u8> {
-    #[derive(serde::Serialize)]
-    struct Extended<R, E> {
-        #[serde(flatten)]
-        released: R,
-        #[serde(flatten)]
-        extension: E,
+/// Reads a stream to its end, and concatenates the pages.
+pub async fn read_pages(mut pages: tonic::Streaming<v1::Page>) -> Result<Vec<u8>, tonic::Status> {
+    let mut data = Vec::new();
+    while let Some(page) = next_page(&mut pages).await? {
+        data.extend(page);
     }
-    to_json(&Extended {
-        released,
-        extension,
-    })
+    Ok(data)
 }

@@ -101,8 +101,6 @@ pub fn run_options<'a>(
         reload: &args.reload,
         resync: args.resync,
         overrides: args.rewrite.overrides(args.trust_source),
-        preview: None,
-        extension: None,
         not_migrated: args.not_migrated.as_deref(),
         dashboard_port: (!args.no_dashboard).then_some(args.dashboard_port),
     }
@@ -159,22 +157,18 @@ fn require_verified(status: &JobStatus, spec: &JobSpec) -> Result<()> {
 /// Prints the report of each member and a summary, and returns the exit status.
 fn report_group(ended: &FinishedJob, template: &JobSpec, global: &GlobalArgs) -> Result<u8> {
     let (mut reports, mut text) = (Vec::new(), String::new());
-    for (status, states) in &ended.members {
+    for status in &ended.members {
         let checked =
             embedded::require_completed(status).and_then(|()| require_verified(status, template));
         checked.map_err(|mut failure| {
             failure.what.insert_str(0, &format!("{}: ", status.job));
             failure
         })?;
-        reports.push(migration_report::render_json(
-            status,
-            states,
-            template.verify,
-        ));
-        let report = migration_report::render_text(status, states, template.verify);
+        reports.push(migration_report::render_json(status, template.verify));
+        let report = migration_report::render_text(status, template.verify);
         text += &format!("== {}\n{report}\n\n", status.job);
     }
-    text += &output::group::render_members(&ended.states.members);
+    text += &output::group::render_members(&ended.status.members);
     let mut json = serde_json::json!(ended.status);
     json["members"] = reports.into();
     if let Some(path) = &ended.omission_file {
@@ -196,7 +190,7 @@ fn report_result(
     let (status, file) = (&ended.status, ended.omission_file.as_deref());
     embedded::require_completed(status).map_err(|mut failure| {
         failure.set_remedies(failure.remedies(), RunMode::Embedded);
-        if let Some(hint) = embedded::retained_resources(status, &ended.states, spec) {
+        if let Some(hint) = embedded::retained_resources(status, spec) {
             if failure.fixes.is_empty() {
                 failure.set_remedies(vec![failure.code.remedy()], RunMode::Embedded);
             }
@@ -210,7 +204,7 @@ fn report_result(
     require_verified(status, spec)?;
     match global.output {
         OutputFormat::Json => {
-            let mut report = migration_report::render_json(status, &ended.states, spec.verify);
+            let mut report = migration_report::render_json(status, spec.verify);
             if let Some(backup) = backup_name {
                 report["report"]["backup"] = backup.into();
             }
@@ -225,13 +219,10 @@ fn report_result(
         OutputFormat::Table => {
             let backup = backup_name.map(|backup| format!("\nbackup    {backup}"));
             let report = match since {
-                Some(since) => [
-                    vec![since.text],
-                    migration_report::omission_lines(&ended.states),
-                ]
-                .concat()
-                .join("\n"),
-                None => migration_report::render_text(status, &ended.states, spec.verify),
+                Some(since) => [vec![since.text], migration_report::omission_lines(status)]
+                    .concat()
+                    .join("\n"),
+                None => migration_report::render_text(status, spec.verify),
             };
             output::print_line(&format!("{report}{}", backup.unwrap_or_default()))?;
             if let Some(path) = file {

@@ -3,8 +3,8 @@
 use common::base::error_code::Failure;
 use common::plan::preflight_result::{Check, CheckScope};
 use common::spec::group::GroupKind;
-use common::spec::group::expansion::{GroupSpec, MemberJob};
-use common::spec::job::{JobSpec, JobSpecExtension};
+use common::spec::group::expansion::GroupSpec;
+use common::spec::job::JobSpec;
 use common::spec::job_file::JobDefinition;
 use connector_base::shared::connection::secrets::Secrets;
 
@@ -13,16 +13,16 @@ use crate::cli::JobArgs;
 use crate::output::error::Result;
 
 /// Builds the job that the arguments describe, or all members of their group.
-pub async fn build_jobs(args: &JobArgs) -> Result<(Vec<MemberJob>, Secrets)> {
+pub async fn build_jobs(args: &JobArgs) -> Result<(Vec<JobSpec>, Secrets)> {
     let (definition, secrets) = job_builder::build_definition(args, None)?;
     Ok((expand(&definition, &secrets).await?, secrets))
 }
 
 /// Returns the members of a group, or the single job.
-pub async fn expand((spec, group): &JobDefinition, secrets: &Secrets) -> Result<Vec<MemberJob>> {
+pub async fn expand((spec, group): &JobDefinition, secrets: &Secrets) -> Result<Vec<JobSpec>> {
     match group {
         Some(group) => group.expand(spec, &list_databases(spec, group, secrets).await?),
-        None => Ok(vec![(spec.clone(), JobSpecExtension::default())]),
+        None => Ok(vec![spec.clone()]),
     }
 }
 
@@ -52,15 +52,4 @@ pub fn refusal(checks: &[Check]) -> Option<Failure> {
         ..check.clone()
     });
     worker::preflight::blocking_error(&Vec::from_iter(binding)).map(|error| error.failure)
-}
-
-/// Returns the job for inspection by this process: a target database that its group has yet to
-/// create appears empty.
-pub async fn preview_spec((spec, extension): &MemberJob, secrets: &Secrets) -> JobSpec {
-    Box::pin(worker::databases::for_preview(
-        spec,
-        extension.group.as_ref(),
-        secrets,
-    ))
-    .await
 }

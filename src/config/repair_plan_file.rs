@@ -7,7 +7,7 @@ use std::path::Path;
 use common::base::error_code::{Code, Failure};
 use common::base::failure_json::API_VERSION;
 use common::spec::group::GroupMember;
-use common::spec::job::{JobSpec, JobSpecExtension};
+use common::spec::job::JobSpec;
 use common::verify::{DifferenceKind, RowDifference, TableRange};
 use control::status::VerifyStatus;
 use serde::{Deserialize, Serialize};
@@ -69,7 +69,7 @@ impl RepairPlan {
     /// Builds the plan for the differences that a verification found.
     pub fn new(
         spec: &JobSpec,
-        extension: JobSpecExtension,
+        shared_tables: Vec<String>,
         verify: &VerifyStatus,
         cluster: Vec<String>,
     ) -> RepairPlan {
@@ -84,10 +84,10 @@ impl RepairPlan {
             // A plan is passed around for review, so it must not contain the webhook's URL.
             spec: JobSpec {
                 notify: None,
-                ..spec.clone()
+                ..spec.options()
             },
-            shared_tables: extension.shared_tables,
-            group: extension.group,
+            shared_tables,
+            group: spec.group.clone(),
             cluster,
             ranges: verify.differing.iter().map(range).collect(),
         }

@@ -62,8 +62,7 @@ impl EmbeddedCluster {
             dashboard_token: dashboard_token.clone(),
             ..AccessConfig::default()
         };
-        let coordinator =
-            { coordinator::start_with_access(config, access).await }.map_err(|e| e.failure())?;
+        let coordinator = { coordinator::start(config, access).await }.map_err(|e| e.failure())?;
         // Wait for the election first: a worker that connects earlier is rejected and retries only
         // after a delay.
         let mut role = coordinator.role();
@@ -88,7 +87,7 @@ impl EmbeddedCluster {
                 },
                 ..WorkerConfig::new(format!("local-{number}"), embedded.addresses(), slots)
             };
-            match worker::start(config).await {
+            match worker::start(config, Default::default()).await {
                 Ok(worker) => {
                     worker.share_plans(embedded.coordinator.plan_lookup());
                     worker.save_rows_in(data.with_file_name("saved-rows"));

@@ -7,11 +7,11 @@ use common::base::id::JobUid;
 use common::cdc::FollowMode;
 use common::plan::objects::omission_script::OmissionScript;
 use common::spec::group::GroupKind;
-use common::spec::group::expansion::{GroupSpec, MemberJob};
+use common::spec::group::expansion::GroupSpec;
 use common::spec::job::{JobSpec, diff_specs};
 use connector_base::shared::connection::secrets::Secrets;
 use control::state::{Intent, Phase};
-use control::status::{JobStatus, JobStatusExtension, StepProgress};
+use control::status::JobStatus;
 use worker::preflight;
 
 use super::resume::{self, START_OVER, StartAction, retry_while_stopping};
@@ -154,10 +154,10 @@ impl GroupStart<'_> {
             .expand(&template, &self.group.databases.clone()?)?;
         let mut previews = Vec::new();
         for member in &mut members {
-            previews.push(job_group::preview_spec(member, &options.secrets).await);
+            previews.push(Box::pin(worker::databases::for_preview(member, &options.secrets)).await);
             if template.adopt {
-                member.1.overrides = options.overrides;
-                member.1.opposite_job = state_dir::find_opposite_job(&member.0).map(JobUid);
+                member.overrides = options.overrides;
+                member.opposite_job = state_dir::find_opposite_job(member).map(JobUid);
             }
         }
         if template.is_destructive() && !options.yes {
@@ -177,11 +177,9 @@ impl GroupStart<'_> {
         }
         let uid = new_uid();
         let mut submitted = SubmittedJob::new(&uid, &template);
-        submitted.members.extend(
-            members
-                .iter()
-                .map(|(spec, _)| SubmittedJob::new(&uid, spec)),
-        );
+        submitted
+            .members
+            .extend(members.iter().map(|spec| SubmittedJob::new(&uid, spec)));
         dir.save(Some(submitted))?;
         self.client.submit_group(&members, &uid).await?;
         self.record(dir, SubmittedJob::new(&uid, &template), &members)
@@ -193,9 +191,9 @@ impl GroupStart<'_> {
         &self,
         dir: &mut StateDir,
         mut group: SubmittedJob,
-        members: &[MemberJob],
+        members: &[JobSpec],
     ) -> Result<()> {
-        for (spec, _) in members {
+        for spec in members {
             let job = Box::pin(self.client.find_job(&spec.name)).await?;
             group
                 .members
@@ -256,7 +254,7 @@ impl GroupStart<'_> {
 /// Fails if a worker would refuse a member. The others would be planned by then, after which the
 /// options that resolve the refusal cannot change.
 async fn require_checks(
-    members: &[MemberJob],
+    members: &[JobSpec],
     previews: &[JobSpec],
     secrets: &Secrets,
 ) -> Result<()> {
@@ -264,9 +262,8 @@ async fn require_checks(
     if let Some(failure) = job_group::refusal(&checks) {
         return Err(failure);
     }
-    for (spec, (_, extension)) in previews.iter().zip(members).filter(|(spec, _)| !spec.adopt) {
-        let group = extension.group.as_ref();
-        let checks = Box::pin(preflight::run_member(spec, group, secrets, &[])).await;
+    for spec in previews.iter().filter(|spec| !spec.adopt) {
+        let checks = Box::pin(preflight::run(spec, secrets, &[])).await;
         if let Some(mut error) = preflight::blocking_error(&checks) {
             error
                 .failure
@@ -283,7 +280,7 @@ pub(super) async fn resynced_members(
     client: &ClusterClient,
     template: &JobSpec,
     group: &GroupRun,
-) -> Result<Vec<MemberJob>> {
+) -> Result<Vec<JobSpec>> {
     match SubmittedGroup::find(client, &template.name).await? {
         Some(before) if before.unfinished().next().is_some() => {
             before.expand(template, &group.spec, &[])
@@ -299,11 +296,11 @@ pub(super) async fn resynced_members(
 /// Returns the complete status of each member.
 pub(super) async fn member_statuses(
     client: &ClusterClient,
-    summary: &JobStatusExtension,
-) -> Result<Vec<(JobStatus, JobStatusExtension)>> {
+    summary: &JobStatus,
+) -> Result<Vec<JobStatus>> {
     let mut members = Vec::new();
     for member in &summary.members {
-        members.push(Box::pin(client.extended_status(&member.job)).await?);
+        members.push(Box::pin(client.job_status(&member.job)).await?);
     }
     Ok(members)
 }
@@ -313,9 +310,9 @@ pub(super) async fn poll(
     client: &ClusterClient,
     template: &JobSpec,
     group: &GroupRun,
-) -> Result<(JobStatus, Vec<StepProgress>)> {
-    let (mut status, summary) = client.extended_status(&template.name).await?;
-    let running = summary
+) -> Result<JobStatus> {
+    let mut status = client.job_status(&template.name).await?;
+    let running = status
         .members
         .iter()
         .map(|job| job.phase)
@@ -328,24 +325,20 @@ pub(super) async fn poll(
     {
         status.phase = phase;
     }
-    if let Some(queued) = &summary.queued {
+    if let Some(queued) = &status.queued {
         status.waits_for = Some(format!("admission ({queued})"));
     }
     if status.phase < Phase::Following || status.phase == Phase::Failed {
-        add_tables(client, &mut status, &summary).await?;
+        add_tables(client, &mut status).await?;
     }
-    Ok((status, summary.steps))
+    Ok(status)
 }
 
 /// Gives a group's status the tables of all members, each as `MEMBER/TABLE`.
-async fn add_tables(
-    client: &ClusterClient,
-    status: &mut JobStatus,
-    summary: &JobStatusExtension,
-) -> Result<()> {
+async fn add_tables(client: &ClusterClient, status: &mut JobStatus) -> Result<()> {
     let prefix = format!("{}.", status.job);
     status.tables.clear();
-    for member in &summary.members {
+    for member in &status.members {
         let label = member.job.strip_prefix(&prefix).unwrap_or(&member.job);
         for mut table in Box::pin(client.job_status(&member.job)).await?.tables {
             table.name = format!("{label}/{}", table.name);

@@ -16,11 +16,10 @@ use std::time::Duration;
 
 use common::base::error_code::{Code, Failure};
 use common::cdc::FollowMode;
-use common::spec::group::expansion::MemberJob;
-use common::spec::job::{JobSpec, JobSpecExtension, RewriteOverrides, RewritePreview};
+use common::spec::job::{JobSpec, RewriteOverrides};
 use connector_base::shared::connection::secrets::Secrets;
 use control::state::Phase;
-use control::status::{JobStatus, JobStatusExtension, NO_WORKER, StepProgress};
+use control::status::{JobStatus, NO_WORKER};
 use tokio::time::{Instant, sleep, timeout};
 
 use self::cluster::EmbeddedCluster;
@@ -73,10 +72,6 @@ pub struct RunOptions<'a> {
     /// Resync the previous run's job, or adopt the target if there is no such job (`--resync`).
     pub resync: bool,
     pub overrides: RewriteOverrides,
-    /// Makes a verification job the dry run of a resync.
-    pub preview: Option<RewritePreview>,
-    /// The further options of a repair, or of another job that serves a member of a group.
-    pub extension: Option<&'a JobSpecExtension>,
     /// The path of the file of omitted definitions (`--not-migrated`).
     pub not_migrated: Option<&'a Path>,
     /// The loopback port of the dashboard. 0 selects a free port, and `None` serves no dashboard.
@@ -106,7 +101,6 @@ pub enum RunOutcome {
 /// A job that has ended but whose result has not been reported to the user yet.
 pub struct FinishedJob {
     pub status: JobStatus,
-    pub states: JobStatusExtension,
     /// Whether an earlier run had already read the source, so the result lacks the writes since then.
     pub is_stale: bool,
     /// The file of the definitions that the job left behind, if one was written.
@@ -114,7 +108,7 @@ pub struct FinishedJob {
     /// For a verification, the tables of unknown ownership.
     pub shared_tables: Vec<String>,
     /// For a group, the complete status of each member.
-    pub members: Vec<(JobStatus, JobStatusExtension)>,
+    pub members: Vec<JobStatus>,
     dir: StateDir,
 }
 
@@ -177,14 +171,12 @@ pub async fn run_job(
         WatchOutcome::Stopped(stop, hint) => RunOutcome::Stopped(stop, hint),
         WatchOutcome::Done {
             status,
-            states,
             is_stale,
             omission_file,
             shared_tables,
             members,
         } => RunOutcome::Done(Box::new(FinishedJob {
             status: *status,
-            states: *states,
             is_stale,
             omission_file,
             shared_tables,
@@ -195,16 +187,12 @@ pub async fn run_job(
 }
 
 /// Describes what a stopped job or group still holds on the source, and how to release it.
-pub fn retained_resources(
-    status: &JobStatus,
-    states: &JobStatusExtension,
-    spec: &JobSpec,
-) -> Option<String> {
+pub fn retained_resources(status: &JobStatus, spec: &JobSpec) -> Option<String> {
     let describe = |job| cdc_status::retained_resources_hint(job, spec);
-    if states.members.is_empty() {
+    if status.members.is_empty() {
         return describe(status);
     }
-    let first = states.members.iter().find_map(describe)?;
+    let first = status.members.iter().find_map(describe)?;
     Some(format!("{first} (likewise for each member of the group)"))
 }
 
@@ -225,11 +213,10 @@ enum WatchOutcome {
     Stopped(StopSignal, Option<String>),
     Done {
         status: Box<JobStatus>,
-        states: Box<JobStatusExtension>,
         is_stale: bool,
         omission_file: Option<PathBuf>,
         shared_tables: Vec<String>,
-        members: Vec<(JobStatus, JobStatusExtension)>,
+        members: Vec<JobStatus>,
     },
 }
 
@@ -316,8 +303,8 @@ async fn start_and_watch(
         if let Err(failure) = client.set_intent(&spec.name, "pause").await {
             tracing::info!(%failure, "could not pause the job");
         }
-        let (status, states) = client.extended_status(&spec.name).await.ok()?;
-        retained_resources(&status, &states, spec)
+        let status = client.job_status(&spec.name).await.ok()?;
+        retained_resources(&status, spec)
     };
     let retained = timeout(Duration::from_secs(3), pausing).await;
     Ok(WatchOutcome::Stopped(stop, retained.ok().flatten()))
@@ -357,13 +344,11 @@ async fn collect_result(
             tracing::info!(%failure, "could not pause the group");
         }
     }
-    let (_, states) = Box::pin(client.extended_status(name)).await?;
     Ok(WatchOutcome::Done {
         omission_file: write_omissions(client, options, dir, &status).await,
         shared_tables: client.shared_tables(&status).await?,
-        members: group::member_statuses(client, &states).await?,
+        members: group::member_statuses(client, &status).await?,
         status: Box::new(status),
-        states: Box::new(states),
         is_stale,
     })
 }
@@ -458,7 +443,7 @@ pub async fn cancel_job(
 
 /// Returns each job that `--resync` would run, with what its dry run must check. No worker is started,
 /// so the previous run's job does not continue.
-pub async fn resync_preview(options: &RunOptions<'_>) -> Result<Vec<MemberJob>> {
+pub async fn resync_preview(options: &RunOptions<'_>) -> Result<Vec<JobSpec>> {
     let dir = options.open_state_dir()?;
     let embedded =
         EmbeddedCluster::start(&dir.coordinator_dir(), 0, 0, Secrets::default(), None).await?;
@@ -466,13 +451,16 @@ pub async fn resync_preview(options: &RunOptions<'_>) -> Result<Vec<MemberJob>> 
     let previewing = async {
         let mut jobs = match options.group {
             Some(group) => group::resynced_members(&client, options.spec, group).await?,
-            None => vec![(options.spec.clone(), JobSpecExtension::default())],
+            None => vec![options.spec.clone()],
         };
         let earlier = dir.submitted().filter(|job| !job.is_group());
-        for (spec, extension) in &mut jobs {
+        for spec in &mut jobs {
             let name = earlier.map_or(&spec.name, |job| &job.spec.name);
             let (resynced, preview) = resume::resync_preview(&client, name, spec).await?;
-            (*spec, extension.preview) = (resynced, Some(preview));
+            *spec = JobSpec {
+                preview: Some(preview),
+                ..resynced.with_inputs_of(spec)
+            };
         }
         Ok(jobs)
     };
@@ -497,13 +485,10 @@ fn control_hint(embedded: &EmbeddedCluster, verbs: &str, spec: &JobSpec) -> Stri
     )
 }
 
-async fn poll(
-    client: &ClusterClient,
-    options: &RunOptions<'_>,
-) -> Result<(JobStatus, Vec<StepProgress>)> {
+async fn poll(client: &ClusterClient, options: &RunOptions<'_>) -> Result<JobStatus> {
     match options.group {
         Some(group) => group::poll(client, options.spec, group).await,
-        None => client.status_and_steps(&options.spec.name).await,
+        None => client.job_status(&options.spec.name).await,
     }
 }
 
@@ -522,11 +507,11 @@ async fn watch_job(
     let mut known_notes: Option<Vec<String>> = None;
     loop {
         let polled_at = Instant::now();
-        let (mut status, steps) = Box::pin(poll(client, options)).await?;
+        let mut status = Box::pin(poll(client, options)).await?;
         // The embedded workers are about to join, so do not tell the user to start one.
         status.limited_by.take_if(|why| why == NO_WORKER);
         progress.print_hazards(&mut status);
-        progress.update(&status, &steps);
+        progress.update(&status);
         let long = status.phase == Phase::Copying && started.elapsed() >= CONTROL_HINT_DELAY;
         if let Some(hint) = hint.take_if(|_| long) {
             progress.print_message(&hint);

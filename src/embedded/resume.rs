@@ -6,9 +6,7 @@ use std::time::Duration;
 use common::base::error_code::{Code, Failure};
 use common::base::id::JobUid;
 use common::base::remedy::Remedy;
-use common::spec::job::{
-    JobPurpose, JobSpec, JobSpecExtension, RewritePreview, TargetMode, diff_specs,
-};
+use common::spec::job::{JobPurpose, JobSpec, RewritePreview, TargetMode, diff_specs};
 use control::state::{Intent, Phase};
 use control::status::JobStatus;
 use tokio::time::{Instant, sleep};
@@ -225,7 +223,8 @@ async fn only_reports(
     progress: &ProgressDisplay,
 ) -> bool {
     let (known, spec) = (&submitted.spec, options.spec);
-    let is_same = known == spec || (options.resync && *known == resynced_spec(known, spec));
+    let is_same =
+        *known == spec.options() || (options.resync && *known == resynced_spec(known, spec));
     if job.phase == Phase::Completed && !submitted.reported && is_same {
         return true;
     }
@@ -239,10 +238,7 @@ async fn only_reports(
 
 /// A repair receives its overrides and its CDC job when it is submitted.
 fn needs_new_job(options: &RunOptions<'_>) -> bool {
-    !options.overrides.is_default()
-        || options
-            .extension
-            .is_some_and(|repair| repair.knows_cdc_job || repair.repairs_schema)
+    !options.overrides.is_default() || options.spec.knows_cdc_job || options.spec.repairs_schema
 }
 
 fn has_read_source(job: &JobStatus) -> bool {
@@ -333,13 +329,12 @@ async fn submit(
     }
     let uid = new_uid();
     dir.save(Some(SubmittedJob::new(&uid, spec)))?;
-    let mut extension: JobSpecExtension = options.extension.cloned().unwrap_or_default();
-    extension.overrides = options.overrides;
-    extension.preview.clone_from(&options.preview);
-    if spec.adopt || options.preview.is_some() || matches!(spec.purpose, JobPurpose::Repair(_)) {
-        extension.opposite_job = state_dir::find_opposite_job(spec).map(JobUid);
+    let mut spec = Box::new(spec.clone());
+    spec.overrides = options.overrides;
+    if spec.adopt || spec.preview.is_some() || matches!(spec.purpose, JobPurpose::Repair(_)) {
+        spec.opposite_job = state_dir::find_opposite_job(&spec).map(JobUid);
     }
-    client.submit_with(spec, &extension, &uid).await
+    client.submit(&spec, &uid).await.map(drop)
 }
 
 /// Applies changed options to the previous job.
@@ -352,7 +347,7 @@ async fn amend(
     let amended = effective_spec(&submitted.spec, spec);
     retry_while_stopping(async || client.amend(&submitted.spec.name, &amended).await).await?;
     dir.save(Some(SubmittedJob {
-        spec: amended,
+        spec: amended.options(),
         ..submitted.clone()
     }))
 }
@@ -505,6 +500,7 @@ mod tests {
             notes: Vec::new(),
             failure: None,
             exit_code: 0,
+            ..JobStatus::default()
         }
     }
 

@@ -72,7 +72,7 @@ impl SubmittedJob {
     pub fn new(uid: &str, spec: &JobSpec) -> SubmittedJob {
         SubmittedJob {
             uid: uid.to_owned(),
-            spec: spec.clone(),
+            spec: spec.options(),
             reported: false,
             members: Vec::new(),
         }

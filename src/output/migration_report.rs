@@ -11,25 +11,22 @@ use common::schema::ported_object::PortState;
 use common::spec::job::VerifyMode;
 use control::state::CopyConsistency;
 use control::status::completion::describe_retired;
-use control::status::{JobStatus, JobStatusExtension, TableStatus, VerificationBasis};
+use control::status::{JobStatus, TableStatus, VerificationBasis};
 use serde_json::json;
 
 use super::{cdc_status, note_merging};
 use crate::output;
 
 /// Renders the final report as text.
-pub fn render_text(status: &JobStatus, states: &JobStatusExtension, verify: VerifyMode) -> String {
-    let mut lines = vec![render_tables(status, states), String::new()];
+pub fn render_text(status: &JobStatus, verify: VerifyMode) -> String {
+    let mut lines = vec![render_tables(status), String::new()];
     let time = job_duration(status);
     let mut sum = format!(
         "{}, {}, {} in {}",
         output::plural(status.tables.len() as u64, "table"),
-        describe_rows(
-            status,
-            verified_total(status, states),
-            status.rows_copied,
-            |rows| output::plural(rows, "row")
-        ),
+        describe_rows(status, verified_total(status), status.rows_copied, |rows| {
+            output::plural(rows, "row")
+        }),
         output::format_bytes(status.bytes_copied),
         output::format_duration(time),
     );
@@ -43,17 +40,15 @@ pub fn render_text(status: &JobStatus, states: &JobStatusExtension, verify: Veri
     }
     lines.push(format!(
         "target    {}",
-        verification_summary(status, states, verify)
+        verification_summary(status, verify)
     ));
-    lines.extend(omission_lines(states));
+    lines.extend(omission_lines(status));
     lines.extend(verification_legend(status).map(|legend| format!("legend    {legend}")));
     lines.push(format!(
         "source    {}",
         describe_source_consistency(status.source_proof)
     ));
-    lines.extend(
-        retired_side(status, states).map(|side| format!("retired   {}", describe_retired(side))),
-    );
+    lines.extend(retired_side(status).map(|side| format!("retired   {}", describe_retired(side))));
     lines.extend(objects_summary(status).map(|summary| format!("objects   {summary}")));
     let recoveries = cdc_status::recovery_fields(status).into_iter();
     lines.extend(recoveries.map(|(label, text)| format!("{label:<10}{text}")));
@@ -73,18 +68,18 @@ pub fn render_text(status: &JobStatus, states: &JobStatusExtension, verify: Veri
 }
 
 /// Returns the inactive side of a job that was cut over, even if it has failed back since.
-fn retired_side(status: &JobStatus, states: &JobStatusExtension) -> Option<Side> {
+fn retired_side(status: &JobStatus) -> Option<Side> {
     let active = status.authority?;
     let has_failed_back = status.cutover.as_deref().is_some_and(|cutover| {
         let attempt = cutover.last.as_deref().unwrap_or(cutover);
         attempt.to == Side::Source
     });
-    (active == Side::Target || has_failed_back || states.has_failed_back).then(|| active.other())
+    (active == Side::Target || has_failed_back || status.has_failed_back).then(|| active.other())
 }
 
 /// Returns the lines that name the omitted items.
-pub fn omission_lines(states: &JobStatusExtension) -> Vec<String> {
-    let groups = states.inventory.describe_omissions().into_iter();
+pub fn omission_lines(status: &JobStatus) -> Vec<String> {
+    let groups = status.inventory.describe_omissions().into_iter();
     groups.map(|group| format!("omitted   {group}")).collect()
 }
 
@@ -111,10 +106,10 @@ pub fn objects_summary(status: &JobStatus) -> Option<String> {
 }
 
 /// Returns the final row count of the tables that the source still has, if all are verified.
-fn verified_total(status: &JobStatus, states: &JobStatusExtension) -> Option<u64> {
+fn verified_total(status: &JobStatus) -> Option<u64> {
     let present = status.tables.iter().filter(|table| !table.gone);
     present
-        .map(|table| states.state_of(status, table)?.rows_verified)
+        .map(|table| status.state_of(table)?.rows_verified)
         .sum()
 }
 
@@ -131,9 +126,9 @@ fn describe_rows(
     }
 }
 
-fn render_tables(status: &JobStatus, states: &JobStatusExtension) -> String {
+fn render_tables(status: &JobStatus) -> String {
     let rows = status.tables.iter().map(|table| {
-        let state = states.state_of(status, table).filter(|_| !table.gone);
+        let state = status.state_of(table).filter(|_| !table.gone);
         let verified = state.and_then(|it| it.rows_verified);
         vec![
             table.name.clone(),
@@ -181,26 +176,22 @@ pub fn accepted_loss_lines(status: &JobStatus) -> Vec<String> {
 }
 
 /// Renders the final report as JSON: the job's status with an added summary object.
-pub fn render_json(
-    status: &JobStatus,
-    states: &JobStatusExtension,
-    verify: VerifyMode,
-) -> serde_json::Value {
+pub fn render_json(status: &JobStatus, verify: VerifyMode) -> serde_json::Value {
     let mut value = json!(status);
-    value["inventory"] = json!(states.inventory);
+    value["inventory"] = json!(status.inventory);
     value["report"] = json!({
         "seconds": job_duration(status).as_secs_f64(),
         "tables": status.tables.len(),
         "rows": status.rows_copied,
-        "rows_verified": verified_total(status, states),
+        "rows_verified": verified_total(status),
         "bytes": status.bytes_copied,
         "partitions_redone": status.partitions.redone,
         "verified": status.verified,
-        "proof": verification_summary(status, states, verify),
-        "complete": states.inventory.omitted().next().is_none(),
+        "proof": verification_summary(status, verify),
+        "complete": status.inventory.omitted().next().is_none(),
         "source_proof": status.source_proof,
         "position": cdc_status::final_position(status),
-        "retired_side": retired_side(status, states),
+        "retired_side": retired_side(status),
         "losses_accepted": accepted_loss_lines(status),
         "notes": status.notes,
     });
@@ -296,15 +287,11 @@ fn job_duration(status: &JobStatus) -> Duration {
     Duration::from_millis(end.since(status.submitted_at_ms))
 }
 
-fn verification_summary(
-    status: &JobStatus,
-    states: &JobStatusExtension,
-    verify: VerifyMode,
-) -> String {
+fn verification_summary(status: &JobStatus, verify: VerifyMode) -> String {
     if !status.verified {
         return describe_unverified(status, verify).to_owned();
     }
-    let suffix = states.inventory.verdict_suffix();
+    let suffix = status.inventory.verdict_suffix();
     if let Some(left_out) = describe_uncompared(status) {
         return format!("partly verified{suffix}: the compared columns are equal; {left_out}");
     }

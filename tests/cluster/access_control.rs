@@ -6,6 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::time::{Instant, SystemTime};
 
 use serde_json::Value;
+use test_support::processes::admin_client::USER_AGENT;
 use test_support::processes::certificates::{Role, TestAuthority, tomorrow};
 use test_support::processes::cluster::{Cluster, http_get};
 use test_support::processes::sterna_command::{Sterna, short_wait};
@@ -119,14 +120,16 @@ async fn http_status(cluster: &Cluster, path: &str, credentials: &[String]) -> S
 /// Returns the path of every method in the protobuf files, in a fixed order.
 fn method_paths() -> BTreeSet<String> {
     let mut paths = BTreeSet::new();
-    for file in std::fs::read_dir(project_file("proto/sterna/v1")).expect("readable") {
+    for file in std::fs::read_dir(project_file("proto/sterna/cluster/v1")).expect("readable") {
         let text = std::fs::read_to_string(file.expect("an entry").path()).expect("readable");
         let mut service = "";
         for line in text.lines() {
             let mut words = line.trim_start().split([' ', '(']);
             match (words.next(), words.next()) {
                 (Some("service"), Some(name)) => service = name,
-                (Some("rpc"), Some(name)) => paths.extend([format!("/sterna.v1.{service}/{name}")]),
+                (Some("rpc"), Some(name)) => {
+                    paths.extend([format!("/sterna.cluster.v1.{service}/{name}")])
+                }
                 _ => {}
             }
         }
@@ -141,6 +144,8 @@ async fn call_all(cluster: &Cluster, credentials: &[String]) -> Vec<String> {
     std::fs::write(&message, [0; 5]).expect("writable");
     let grpc = [
         "--http2",
+        "--user-agent",
+        USER_AGENT,
         "-H",
         "content-type: application/grpc",
         "--data-binary",
@@ -166,21 +171,22 @@ async fn audit_log(cluster: &Cluster) -> Vec<Value> {
 /// The roles that may call a method, as docs/operations/security.md describes them, and whether the call is audited.
 fn expected_access(path: &str) -> (&'static [Role], bool) {
     let (service, method) = path
-        .trim_start_matches("/sterna.v1.")
+        .trim_start_matches("/sterna.cluster.v1.")
         .split_once('/')
         .expect("a method path");
     let only_reads = ["Get", "List", "Events"]
         .iter()
         .any(|verb| method.starts_with(verb));
+    let needs_admin = ["Token", "Revoke", "Audit", "Snapshot", "DeleteJob"]
+        .iter()
+        .any(|word| method.contains(word))
+        || ["AddPeer", "RemovePeer", "TransferLeader"].contains(&method);
     match (service, method) {
         ("Raft", _) => (&[Role::Coordinator], false),
         ("Worker", _) | (_, "FetchCredentials") => (&[Role::Worker], false),
-        ("Transfer", _) if !only_reads => (&[Role::Worker], false),
         (_, "ReadDashboard") => (&Role::USERS, false),
         (_, "GetOmissions") => (&[Role::Admin, Role::Operate], false),
-        ("Operator" | "Users", _) | (_, "AddPeer" | "RemovePeer" | "TransferLeader") => {
-            (&[Role::Admin], !only_reads)
-        }
+        _ if needs_admin => (&[Role::Admin], !only_reads),
         _ if only_reads => (&Role::USERS, false),
         _ => (&[Role::Admin, Role::Operate], true),
     }

@@ -6,29 +6,27 @@ use common::archive::{AbandonedMarker, DataObject, Manifest, StoredObject};
 use common::assessment::scan_result::ColumnProblems;
 use common::base::error_code::{Code, Failure};
 use common::base::limits::Limits;
-use common::cdc::{ChangeOp, Checkpoint, FollowProgress};
+use common::cdc::lineage::SourceOrigin;
+use common::cdc::{ChangeOp, Checkpoint};
 use common::cutover::{HookCall, SequenceValue, Side, WriteBlockMethod};
 use common::plan::Plan;
 use common::plan::data_loss::Loss;
 use common::plan::partitioner::TableSplit;
 use common::plan::preflight_result::Check;
 use common::plan::split_and_loss_summary::SplitSummary;
-use common::protocol::context_extension::JobContextExtension;
 use common::protocol::lease::TxnId;
-use common::protocol::messages::{Directives, JobContext, WorkerReport};
-use common::protocol::session_extension::{DirectivesExtension, ReportExtension};
+use common::protocol::table_sync::SyncContext;
 use common::protocol::task::{TaskKind, TaskResult};
 use common::row::conversion::{Conversion, Converter};
 use common::row::digest::Digest;
 use common::schema::{CanonicalType, StoredForm, TableSchema};
 use common::spec::group::GroupMember;
 use common::spec::job::{DroppedTablePolicy, JobPurpose, JobSpec, SpecProblem};
-use common::throttle::{ThrottleDirectives, ThrottleReport};
 use common::verify::TableRange;
 use control::state::{Applied, CutoverStep, EventKind, Phase, Rejected, State};
 use control::status::{
-    DifferingRangeStatus, JobStatus, JobsStatus, PeersStatus, SpecStatus, TransactionsStatus,
-    WorkersStatus,
+    DifferingRangeStatus, JobStatus, JobsStatus, PeersStatus, QueueStatus, SpecStatus,
+    TransactionsStatus, WorkersStatus,
 };
 use test_support::golden::GoldenFiles;
 
@@ -54,6 +52,8 @@ fn serialized_formats_match_golden_files() {
         .json::<TableRange>("values/table_range")
         .json::<JobSpec>("values/job_spec")
         .json::<Plan>("values/plan")
+        .message_pack::<SyncContext>("values/table_sync")
+        .message_pack::<SourceOrigin>("values/source_origin")
         .message_pack::<GroupMember>("values/group_member")
         .json::<Limits>("values/limits")
         .json::<ChangeOp>("values/change_operation")
@@ -63,19 +63,10 @@ fn serialized_formats_match_golden_files() {
         .json::<Checkpoint>("database/checkpoint")
         .json::<Check>("output/check")
         .json::<EventKind>("output/event")
-        .json::<Failure>("protocol/failure")
-        .message_pack::<TaskKind>("protocol/task")
-        .message_pack::<TaskResult>("protocol/task_result")
-        .json::<JobContext>("protocol/job_context")
-        .json::<JobContextExtension>("protocol/job_context_extension")
-        .json::<FollowProgress>("protocol/cdc_progress")
-        .json::<ThrottleDirectives>("protocol/throttle_directives")
-        .json::<ThrottleReport>("protocol/throttle_report")
-        .json::<Directives>("protocol/directives")
-        .json::<WorkerReport>("protocol/worker_report")
-        .json::<DirectivesExtension>("protocol/directives_extension")
-        .json::<ReportExtension>("protocol/report_extension")
-        .json::<HookCall>("protocol/hook_call")
+        .json::<Failure>("values/failure")
+        .message_pack::<TaskKind>("values/task")
+        .message_pack::<TaskResult>("values/task_result")
+        .json::<HookCall>("output/hook_call")
         .message_pack::<State>("raft/state")
         .message_pack::<Applied>("raft/command_result")
         .message_pack::<Rejected>("raft/command_rejection")
@@ -83,6 +74,7 @@ fn serialized_formats_match_golden_files() {
         .json::<Manifest>("archive/manifest")
         .json::<AbandonedMarker>("archive/aborted_backup")
         .json::<JobStatus>("output/job_status")
+        .json::<QueueStatus>("output/queue")
         .json::<JobsStatus>("output/jobs")
         .json::<WorkersStatus>("output/workers")
         .json::<PeersStatus>("output/peers")
@@ -120,6 +112,7 @@ const _: fn(DataObject, DifferingRangeStatus, SpecStatus) = |object, differing, 
     let SpecStatus {
         spec: _,
         declared_throttle: _,
+        found_shared_tables: _,
     } = spec;
 };
 const _: fn(SplitSummary, TableSplit, CanonicalType) = |cut, split, column_type| {

@@ -9,3 +9,4 @@ mod hidden_objects;
 mod job_files;
 mod old_clusters;
 mod restored_reloads;
+mod version_mismatch;

@@ -16,10 +16,9 @@ use self::live_job::{LiveJob, restore, save};
 fn has_abandoned_children(snapshot: &str) -> bool {
     let file = std::fs::read(snapshot).expect("the snapshot exists");
     let state = snapshot_file::decode(&file).expect("a valid snapshot");
-    state.jobs().any(|(_, job)| {
-        let options = state.context_extension(job).options;
-        !options.abandoned_children.is_empty()
-    })
+    state
+        .jobs()
+        .any(|(_, job)| !state.job_context(job).abandoned_children.is_empty())
 }
 
 async fn assert_remains_of_a_later_reload_are_removed(kind: Kind) {

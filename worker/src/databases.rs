@@ -3,7 +3,7 @@
 use common::base::error_code::{Code, ErrorClass};
 use common::engine::server_url::{ABSENT_OPTION, ServerUrl};
 use common::schema::locale::DatabaseLocale;
-use common::spec::group::{DatabaseSelection, GroupMember};
+use common::spec::group::DatabaseSelection;
 use common::spec::job::{Endpoint, JobSpec, TargetMode};
 use connector_base::shared::connection::secrets::Secrets;
 use connector_base::{Connector, Result};
@@ -42,13 +42,9 @@ pub async fn list(
 
 /// Returns the job to check, plan or assess in place of a member. If the target database is missing,
 /// an empty one stands in for it.
-pub async fn for_preview(
-    spec: &JobSpec,
-    group: Option<&GroupMember>,
-    secrets: &Secrets,
-) -> JobSpec {
+pub async fn for_preview(spec: &JobSpec, secrets: &Secrets) -> JobSpec {
     // The checks report an unreachable target.
-    if group.is_some() && is_missing(spec, secrets).await.unwrap_or(false) {
+    if spec.group.is_some() && is_missing(spec, secrets).await.unwrap_or(false) {
         with_absent_target(spec)
     } else {
         spec.clone()

@@ -46,7 +46,6 @@ use self::throttle::load_monitor::LoadMonitor;
 use self::throttle::rate_limiter::JobThrottles;
 
 /// Internal codecs, exported for benchmarks.
-#[doc(hidden)]
 pub mod bench {
     pub use connector_mysql::load::infile_encoder;
     pub use connector_postgres::connection::copy_format::column_codec::CopyCodec;
@@ -163,12 +162,7 @@ pub struct WorkerHandle {
 
 /// Starts a worker. Returns once its main loop is running, without waiting for a connection to the
 /// leader.
-pub async fn start(config: WorkerConfig) -> Result<WorkerHandle, StartError> {
-    start_secured(config, WorkerSecurity::default()).await
-}
-
-/// Like [`start`], with TLS or a policy.
-pub async fn start_secured(
+pub async fn start(
     config: WorkerConfig,
     security: WorkerSecurity,
 ) -> Result<WorkerHandle, StartError> {

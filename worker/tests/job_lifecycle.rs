@@ -7,8 +7,9 @@ use std::time::Duration;
 use common::base::id::{JobId, JobUid, PartitionNo, TableNo, TaskNo};
 use common::plan::partitioner::TableSplit;
 use common::plan::{LoadSummary, PartitionSpec, build_plan};
+use common::protocol::job_context::JobContext;
 use common::protocol::lease::{Epoch, Lease, WorkUnit};
-use common::protocol::messages::{Directive, JobContext, WorkOrder, WorkUnitOutcome};
+use common::protocol::messages::{Directive, WorkOrder, WorkUnitOutcome};
 use common::protocol::task::{TaskKind, TaskResult, WriteDetectionResult};
 use common::row::digest::Digest;
 use common::spec::job::{Endpoint, JobSpec};
@@ -49,7 +50,9 @@ async fn run_sql(path: &Path, sql: &'static str) {
 
 async fn start_worker(name: &str, leader: &FakeCoordinator) -> WorkerHandle {
     let config = WorkerConfig::new(name, vec![leader.address()], 2);
-    start(config).await.expect("the configuration is valid")
+    start(config, Default::default())
+        .await
+        .expect("the configuration is valid")
 }
 
 impl WorkerFixture {
@@ -83,15 +86,7 @@ impl WorkerFixture {
             spec.partition_bytes,
         ) = (1, 64 << 10, 128 << 10);
         let uid = JobUid::parse("0123456789abcdef0123456789abcdef").expect("32 hex digits");
-        let context = JobContext {
-            uid,
-            revision: 0,
-            spec,
-            plan: None,
-            partitions: Vec::new(),
-            servers: None,
-            committed_partitions: None,
-        };
+        let context = JobContext::new(uid, spec);
         leader.set_context(context.clone());
         WorkerFixture {
             dir,

@@ -131,16 +131,19 @@ pub fn canonical_serial(text: &str) -> Option<String> {
 
 /// The tokens and revoked certificates of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Credentials {
     /// The tokens by name.
     pub tokens: BTreeMap<String, Token>,
     /// See [`canonical_serial`].
     pub revoked_serials: BTreeSet<String>,
+    /// The names whose certificates are rejected, whenever they were issued.
+    pub revoked_users: BTreeSet<String>,
 }
 
 impl Credentials {
     pub fn is_empty(&self) -> bool {
-        self.tokens.is_empty() && self.revoked_serials.is_empty()
+        self.tokens.is_empty() && self.revoked_serials.is_empty() && self.revoked_users.is_empty()
     }
 
     /// Returns the name and role of the unexpired token with this hash.
@@ -149,20 +152,6 @@ impl Credentials {
         let (name, token) =
             tokens.find(|(_, token)| token.hash == hash && now < token.expires_at)?;
         Some((name, token.role))
-    }
-}
-
-/// Additions to [`Credentials`].
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct CredentialsExtension {
-    /// The names whose certificates are rejected, whenever they were issued.
-    pub revoked_users: BTreeSet<String>,
-}
-
-impl CredentialsExtension {
-    pub fn is_empty(&self) -> bool {
-        self.revoked_users.is_empty()
     }
 }
 

@@ -280,6 +280,9 @@ codes! {
     StateOutdated = "ST8011", 7, "a job restored from a snapshot does not match its databases",
         "nothing was changed in either database; write blocks stay as they are",
         "cancel the job, then continue as docs/operations/recovery.md describes";
+    VersionMismatch = "ST8012", 8, "two processes have different versions of Sterna",
+        "the request was refused; nothing was changed",
+        "use one version for all coordinators, workers and clients, as docs/operations/upgrade.md describes";
     NotBuilt = "ST9001", 1, "this feature is not implemented",
         "nothing was changed",
         "see CHANGELOG.md for the features of this version";

@@ -66,7 +66,7 @@ pub const LARGE_PLAN_TABLES: usize = 1_000;
 /// Size, as JSON, of the pages in which a catalog, a plan or a job's status is transferred. Encoding
 /// one page takes a few milliseconds, which delays no heartbeat.
 pub const PAGE_BYTES: usize = 1 << 20;
-/// Maximum size of a gRPC message. Older versions send a whole catalog or plan in one message.
+/// Maximum size of a gRPC message.
 pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
 /// Size of the chunks in which a Raft snapshot is transferred.
 pub const SNAPSHOT_CHUNK_BYTES: usize = 1 << 20;

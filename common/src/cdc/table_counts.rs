@@ -17,7 +17,7 @@ pub struct TableCounts {
     pub tables: CountsByTable,
     /// The number of changed tables, including those that `tables` omits.
     pub changed_tables: usize,
-    /// The job's row changes that no table's counts include, such as those of an older worker.
+    /// The job's row changes that no table's counts include, such as those of a backup's earlier tasks.
     pub unattributed: u64,
 }
 

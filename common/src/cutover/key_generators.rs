@@ -146,7 +146,6 @@ pub fn check_generated_keys(
 }
 
 /// Everything that generates keys in one source of a merge.
-#[doc(hidden)]
 pub struct ShardGenerators {
     pub columns: Vec<KeyGenerator>,
     pub sequences: Vec<ShardSequence>,
@@ -190,7 +189,6 @@ impl ShardGenerators {
 
 /// Fails if a merged shard with the generators `own` could generate the keys of `others` after a
 /// failback, which advances all of them to the values of the `target`'s sequences.
-#[doc(hidden)]
 pub fn check_merged_series(
     plan: &Plan,
     own: &ShardGenerators,

@@ -8,12 +8,10 @@ pub mod block_scope;
 pub mod downtime_measurement;
 pub mod group;
 pub mod key_generators;
-#[doc(hidden)]
 pub mod merged_sequences;
 pub mod mirrored_objects;
 pub mod named_sequences;
 pub mod refusal;
-#[doc(hidden)]
 pub mod retained_tables;
 pub mod reverse_replication_plan;
 pub mod schema_changes;

@@ -91,9 +91,6 @@ pub enum Obstacle {
     MissingData,
     /// The policy does not allow the source, the target or a secret.
     DeniedData,
-    /// An obstacle that only a newer worker knows.
-    #[serde(other)]
-    Other,
 }
 
 /// A worker's most severe obstacle to a job.

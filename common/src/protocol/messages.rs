@@ -2,25 +2,29 @@
 //! from the replicated state, and the worker starts and stops units to match. Both sides send their
 //! complete state, so a lost message only costs one tick.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::job_resources::JobResources;
 use super::lease::{Epoch, Lease};
+use super::observations::WorkerObservations;
+use super::server_capacity::ServerSharing;
 use super::task::{TaskKind, TaskResult};
 use crate::base::error_code::{ErrorClass, Failure};
-use crate::base::id::{JobUid, PartitionNo, TableNo, WorkerId};
+use crate::base::id::{JobId, JobUid, WorkerId};
 use crate::cdc::{FollowProgress, Position};
-use crate::engine::archive;
 use crate::plan::{LoadSummary, PartitionSpec};
+use crate::spec::job::Endpoint;
+use crate::throttle::{ThrottleDirectives, ThrottleReport};
 
 /// One work unit that a worker should be running.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Directive {
     pub lease: Lease,
     /// The job's unique id, as recorded on the target. Together with `lease.job` it identifies the
-    /// cached [`JobContext`].
+    /// cached [`JobContext`](super::job_context::JobContext).
     pub uid: JobUid,
     /// The job's revision. A cached context with a lower revision is stale.
     pub revision: u32,
@@ -45,56 +49,6 @@ pub enum WorkOrder {
     Commit,
     /// Run a task.
     Run { task: TaskKind },
-}
-
-/// The job data that a worker needs. It is fetched once and cached by job UID and revision.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct JobContext {
-    pub uid: JobUid,
-    #[serde(default)]
-    pub revision: u32,
-    pub spec: crate::spec::job::JobSpec,
-    /// The plan, or `None` until planning ends. Key bounds are omitted, because each work order
-    /// includes the ones it needs.
-    pub plan: Option<crate::plan::Plan>,
-    /// The number of planned partitions of each table, in table order. Partitions split off later
-    /// are numbered after all of these.
-    pub partitions: Vec<u32>,
-    /// The servers that every connection must reach. None before inspection and for jobs of older versions.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub servers: Option<crate::schema::server_identity::JobServers>,
-    /// The number of partitions, if all were committed when this context was fetched.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub committed_partitions: Option<u32>,
-}
-
-impl JobContext {
-    /// Adds the planned backup to archive URLs, so that all workers open the same backup.
-    pub fn as_planned(mut self) -> JobContext {
-        if let Some(plan) = &self.plan {
-            let (source, target) = (&mut self.spec.source.url, &mut self.spec.target.url);
-            *source = archive::to_planned_url(source, &plan.source);
-            *target = archive::to_planned_url(target, &plan.target);
-        }
-        self
-    }
-
-    /// Returns the job in whose name the source retains its change log, for example in a
-    /// replication slot.
-    pub fn keeper(&self) -> &JobUid {
-        self.spec.since().map_or(&self.uid, |since| &since.keeper)
-    }
-
-    /// Returns the table of a planned partition, or `None` for a partition that was split off
-    /// later.
-    pub fn table_of(&self, partition: PartitionNo) -> Option<TableNo> {
-        let mut until = 0;
-        let table = self.partitions.iter().position(|count| {
-            until += count;
-            partition.0 < until
-        })?;
-        Some(TableNo(table as u32))
-    }
 }
 
 /// A worker's acknowledgment of a work unit's outcome. It is repeated in every report until the
@@ -156,7 +110,6 @@ pub struct UnitProgress {
     /// Replication progress, if the unit is a CDC task.
     pub follow: Option<Box<FollowProgress>>,
     /// A description of the session that holds a lock for which the unit is waiting.
-    #[serde(default)]
     pub waits_for: Option<String>,
 }
 
@@ -184,10 +137,12 @@ pub struct WorkerReport {
     pub memory_bytes: u64,
     /// The report's sequence number, starting at 1 in each worker process.
     pub seq: u64,
+    pub throttle: ThrottleReport,
+    pub observations: WorkerObservations,
 }
 
 /// The leader's message to a worker. It always contains the complete set of desired work units.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Directives {
     /// The leader's Raft term. Workers ignore directives from an older term.
     pub term: u64,
@@ -201,6 +156,28 @@ pub struct Directives {
     /// Minimum time after a report during which the leader does not reassign the worker's units;
     /// see `Limits::keep_ms`.
     pub keep_ms: u64,
+    pub throttle: ThrottleDirectives,
+    /// What each active job needs on a worker.
+    pub job_resources: BTreeMap<JobId, JobResources>,
+    /// The failed jobs whose retained change log the worker must measure, with their sources.
+    pub logs_to_measure: Vec<(JobUid, Endpoint)>,
+    /// The endpoints whose servers several migrations use, by URL.
+    pub shared_servers: BTreeMap<String, ServerSharing>,
+    /// The jobs in a cutover that does not wait for their checkpoints yet.
+    pub deferred_checkpoints: BTreeSet<JobId>,
+    pub coordinators: ClusterMembers,
+}
+
+/// The coordinators of a cluster, according to one of them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClusterMembers {
+    /// The id of the cluster. Empty if the coordinator has not joined one.
+    pub cluster: String,
+    /// Increases with each change of the membership. 0 without addresses.
+    pub revision: u64,
+    /// Empty if the coordinator knows no leader, as after its removal, because its state may then be
+    /// out of date.
+    pub addresses: Vec<String>,
 }
 
 /// The difference between a worker's running and desired work units.

@@ -2,14 +2,14 @@
 //! results.
 
 pub mod attached_items;
-pub mod context_extension;
+pub mod job_context;
 pub mod job_records;
 pub mod job_resources;
 pub mod lease;
 pub mod messages;
+pub mod observations;
 pub mod recovery_task;
 pub mod server_capacity;
-pub mod session_extension;
 pub mod snapshot_task;
 pub mod table_sync;
 pub mod task;

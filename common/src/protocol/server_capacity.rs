@@ -14,9 +14,6 @@ pub enum LimitScope {
     /// The processes that send the log of a replication slot. Those of Sterna count as spare, because
     /// the leader cannot tell whether a stream is connected.
     LogSenders,
-    /// A limit of a later version, which counts as one on connections.
-    #[serde(other)]
-    Unknown,
 }
 
 impl LimitScope {

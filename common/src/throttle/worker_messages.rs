@@ -145,7 +145,7 @@ pub struct ThrottleReport {
     /// report the same value.
     #[serde(default)]
     pub process: u64,
-    /// `None` for workers of older versions, which do not count connections.
+    /// `None` from a simulated worker, which opens no connections.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connections: Option<Vec<ConnectionReport>>,
 }

@@ -14,7 +14,7 @@ use common::base::id::{JobId, Millis, WorkerId};
 use common::cdc::{ChangeCounts, FollowProgress};
 use common::protocol::lease::{Lease, WorkUnit};
 use common::protocol::messages::{UnitProgress, WorkerReport};
-use common::protocol::session_extension::ReportExtension;
+use common::protocol::observations::WorkerObservations;
 
 /// The leader's current observations, which the scheduler uses in addition to the replicated state.
 #[derive(Clone, Debug, Default)]
@@ -100,21 +100,21 @@ impl ClusterView {
         self.workers.insert(worker, seen);
     }
 
-    /// Records the extension of a worker's latest report.
-    pub fn record_extension(&mut self, worker: WorkerId, mut extension: ReportExtension) {
-        for (job, page) in std::mem::take(&mut extension.table_counts) {
+    /// Records the observations in a worker's latest report.
+    pub fn record_observations(&mut self, worker: WorkerId, mut observations: WorkerObservations) {
+        for (job, page) in std::mem::take(&mut observations.table_counts) {
             self.throttles
                 .table_counts
                 .entry(job)
                 .or_default()
                 .merge(page);
         }
-        self.throttles.extensions.insert(worker, extension);
+        self.throttles.observations.insert(worker, observations);
     }
 
-    /// Returns the latest extension of each registered worker that has reported to this leader.
-    pub fn report_extensions(&self) -> &BTreeMap<WorkerId, ReportExtension> {
-        &self.throttles.extensions
+    /// Returns the latest observations of each registered worker that has reported to this leader.
+    pub fn observations(&self) -> &BTreeMap<WorkerId, WorkerObservations> {
+        &self.throttles.observations
     }
 
     /// Records a CDC task's progress and removes tasks that have stopped reporting.

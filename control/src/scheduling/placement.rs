@@ -47,7 +47,7 @@ impl ClusterView {
         self.throttles.placement_waits.clear();
         let refused = std::mem::take(&mut self.throttles.refused_since);
         if self
-            .report_extensions()
+            .observations()
             .values()
             .any(|report| !report.refused_jobs.is_empty())
         {
@@ -56,38 +56,10 @@ impl ClusterView {
                 self.place_job(state, id, job, since.max(job.phase_since));
             }
         }
-        self.exclude_older_workers(state);
-    }
-
-    /// Keeps the jobs of groups away from workers that do not support groups.
-    fn exclude_older_workers(&mut self, state: &State) {
-        let available = Vec::from_iter(available_workers(state, self).map(|(worker, _)| worker));
-        let mut older = available.clone();
-        older.retain(|worker| {
-            !self
-                .report_extensions()
-                .get(worker)
-                .is_some_and(|it| it.supports_groups)
-        });
-        for (id, _) in state
-            .active_jobs()
-            .filter(|(_, job)| job.group().is_some() && !older.is_empty())
-        {
-            self.throttles
-                .excluded
-                .extend(older.iter().map(|worker| (id, *worker)));
-            if !available.iter().any(|worker| self.may_run(*worker, id)) {
-                let wait = "a worker whose version supports job groups".to_owned();
-                self.throttles.placement_waits.insert(id, wait);
-            }
-        }
     }
 
     fn refusal(&self, worker: WorkerId, job: JobId) -> Option<&Refusal> {
-        self.report_extensions()
-            .get(&worker)?
-            .refused_jobs
-            .get(&job)
+        self.observations().get(&worker)?.refused_jobs.get(&job)
     }
 
     /// `since` is the time since which all available workers have refused the job, if they do.
@@ -150,7 +122,7 @@ impl ClusterView {
             let is_stranded = job.snapshot_capacity().is_some_and(|holders| {
                 holders.contains_key(&worker)
 // A worker that has not reported to this leader yet may be suitable.
-&& self.report_extensions().contains_key(&worker)
+&& self.observations().contains_key(&worker)
                     && !holders.keys().any(|holder| self.may_run(*holder, id))
             });
             let tasks = job.tasks_of_worker(worker).filter(|_| is_stranded);
@@ -192,7 +164,7 @@ impl ClusterView {
                 .workers()
                 .filter(|(other, _)| self.refusal(*other, lease.job).is_some());
             let names = Vec::from_iter(refusing.map(|(id, other)| {
-                let report = self.report_extensions().get(&id).filter(|_| id != worker);
+                let report = self.observations().get(&id).filter(|_| id != worker);
                 match report.and_then(|report| report.policy_error.as_ref()) {
                     Some(error) => format!("{} cannot load its policy: {error}", other.hello.name),
                     None => other.hello.name.clone(),

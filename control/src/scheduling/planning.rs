@@ -107,8 +107,8 @@ impl PlanningInput {
             parent: parent_plan(state, job).cloned(),
             migration: verified_migration(state, &job.spec),
             followed: followed_job(state, &job.spec).and_then(|job| job.plan.clone()),
-            shared_tables: job.extension.shared_tables.clone(),
-            group: job.extension.group.clone(),
+            shared_tables: job.spec.shared_tables.clone(),
+            group: job.spec.group.clone(),
             slots: state.slots(),
         })
     }

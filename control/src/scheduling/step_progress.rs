@@ -24,9 +24,6 @@ pub enum StepKind {
     Indexes,
     ForeignKeys,
     Verification,
-    /// A step that only a newer coordinator knows.
-    #[serde(other)]
-    Other,
 }
 
 impl StepKind {
@@ -35,7 +32,6 @@ impl StepKind {
             StepKind::Indexes => "building indexes",
             StepKind::ForeignKeys => "adding foreign keys",
             StepKind::Verification => "verifying",
-            StepKind::Other => "working",
         }
     }
 
@@ -188,7 +184,7 @@ pub(super) fn observe_steps(
         // A new leader needs the workers' reports to know what was done before its term.
         let is_reported = || {
             job.index.tasks.by_worker.keys().all(|worker| {
-                view.report_extensions().contains_key(worker)
+                view.observations().contains_key(worker)
                     || job.tasks_of_worker(*worker).next().is_none()
             })
         };
@@ -260,7 +256,7 @@ fn measure(
                 epoch: task.epoch,
             };
             let build = view.and_then(|view| {
-                let builds = &view.report_extensions().get(&worker)?.index_builds;
+                let builds = &view.observations().get(&worker)?.index_builds;
                 builds
                     .iter()
                     .find(|(of, _)| *of == lease)

@@ -1,7 +1,7 @@
 //! The tokens, revoked certificates and audit log in the replicated state.
 
 use super::{Rejected, State};
-use common::access::{AuditRecord, AuditedCall, Credentials, CredentialsExtension, Token};
+use common::access::{AuditRecord, AuditedCall, Credentials, Token};
 use common::base::error_code::{Code, Failure};
 use common::base::id::Millis;
 use common::base::limits::AUDIT_RECORDS_MAX;
@@ -11,17 +11,13 @@ impl State {
         &self.credentials
     }
 
-    pub fn credentials_extension(&self) -> &CredentialsExtension {
-        &self.credentials_extension
-    }
-
     pub(super) fn revoke_user(&mut self, name: String) {
         self.credentials.tokens.remove(&name);
-        self.credentials_extension.revoked_users.insert(name);
+        self.credentials.revoked_users.insert(name);
     }
 
     pub(super) fn create_token(&mut self, name: String, token: Token) -> Result<(), Rejected> {
-        if self.credentials_extension.revoked_users.contains(&name) {
+        if self.credentials.revoked_users.contains(&name) {
             let failure = Failure::new(Code::Usage, format!("the user {name:?} has been revoked"));
             return Err(Rejected::Refused(failure.fix("choose another name")));
         }

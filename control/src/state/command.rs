@@ -15,7 +15,7 @@ use common::protocol::messages::WorkerHello;
 use common::protocol::table_sync::SyncRequest;
 use common::protocol::task::TaskResult;
 use common::schema::Catalog;
-use common::spec::job::{JobSpec, JobSpecExtension, NotifyEvent, RewriteOverrides};
+use common::spec::job::{JobSpec, NotifyEvent, RewriteOverrides};
 use common::throttle::{ThrottleReason, ThrottleSettings};
 
 /// The commands whose effects are logged together. The timestamp is the state's only source of time.
@@ -26,9 +26,10 @@ pub struct Entry {
 }
 
 /// The user's requested state for a job, independent of its phase.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Intent {
+    #[default]
     Run,
     /// Assign no new work, and let running work finish.
     Pause,
@@ -44,11 +45,6 @@ pub enum Command {
     SubmitJob {
         uid: JobUid,
         spec: Box<JobSpec>,
-    },
-    SubmitExtendedJob {
-        uid: JobUid,
-        spec: Box<JobSpec>,
-        extension: Box<JobSpecExtension>,
     },
     SetIntent {
         job: JobId,
@@ -125,7 +121,7 @@ pub enum Command {
     /// Start a group, or change the members and patterns of an unfinished one. Existing members keep
     /// their options.
     SubmitGroup {
-        members: Vec<(JobUid, JobSpec, JobSpecExtension)>,
+        members: Vec<(JobUid, JobSpec)>,
     },
     /// Pause, resume or cancel all unfinished members of a group.
     SetGroupIntent {

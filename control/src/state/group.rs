@@ -12,15 +12,15 @@ use common::base::error_code::{Code, Failure};
 use common::base::id::{JobId, JobUid};
 use common::plan::child_job_names::child_job_uid;
 use common::spec::group::{GroupKind, GroupMember};
-use common::spec::job::{JobSpec, JobSpecExtension, RewriteOverrides};
+use common::spec::job::{JobSpec, RewriteOverrides};
 use common::throttle::ThrottleSettings;
 
-type SubmittedMember = (JobUid, JobSpec, JobSpecExtension);
+type SubmittedMember = (JobUid, JobSpec);
 
 impl Job {
     /// Returns the group of this job, or of the job that it serves.
     pub fn group(&self) -> Option<&GroupMember> {
-        self.extension.group.as_ref()
+        self.spec.group.as_ref()
     }
 
     /// Returns whether the job is a member of a group. A member's reloads, verifications and reverse
@@ -69,7 +69,7 @@ impl Job {
 
     fn set_group(&mut self, group: &GroupMember) {
         if self.group() != Some(group) {
-            self.extension.group = Some(group.clone());
+            self.spec.group = Some(group.clone());
             self.revision += 1;
             if let Some(plan) = &mut self.plan {
                 Arc::make_mut(plan).strategy.group = Some(group.clone());
@@ -211,9 +211,7 @@ impl State {
                 job.phase == Phase::Failed && job.plan.is_some() && job.spec.has_rows();
             job.is_finishing() || (job.effective_phase() < Phase::Copying && !is_failed_adoption)
         });
-        self.for_all_members(&members, |state, id| {
-            state.request_resync_with(id, overrides)
-        })
+        self.for_all_members(&members, |state, id| state.request_resync(id, overrides))
     }
 
     /// Reloads each table in the members that have it. All members look for a table that none knows.
@@ -268,9 +266,8 @@ impl State {
         &mut self,
         uid: JobUid,
         spec: JobSpec,
-        extension: JobSpecExtension,
     ) -> Result<Applied, Rejected> {
-        if extension.group.is_some() && spec.purpose.is_migration() {
+        if spec.group.is_some() && spec.purpose.is_migration() {
             return Err(Rejected::WrongState(
                 "the members of a group must be submitted together".to_owned(),
             ));
@@ -283,7 +280,7 @@ impl State {
         if is_taken {
             return Err(Rejected::JobExists(spec.name));
         }
-        self.submit_job(uid, spec, extension)
+        self.submit_job(uid, spec)
     }
 
     fn is_group_finished(&self, member: JobId) -> bool {
@@ -310,7 +307,7 @@ impl State {
         {
             if members
                 .iter()
-                .any(|(uid, ..)| *uid == self.jobs[&primary].uid)
+                .any(|(uid, _)| *uid == self.jobs[&primary].uid)
             {
                 // A retry of a request whose response was lost.
                 return Ok(Applied::Job(primary));
@@ -342,7 +339,7 @@ impl State {
                 .map(|id| (self.jobs[id].spec.name.clone(), *id)),
         );
         let mut listed = Vec::new();
-        for ((mut uid, spec, extension), label) in members.into_iter().zip(group.members.clone()) {
+        for ((mut uid, spec), label) in members.into_iter().zip(group.members.clone()) {
             if let Some(&id) = unlisted.get(&spec.name)
                 && self.jobs[&id].phase != Phase::Cancelled
             {
@@ -354,7 +351,7 @@ impl State {
             if self.jobs.values().any(|job| job.uid == uid) {
                 uid = child_job_uid(&uid, id.0);
             }
-            self.submit_job(uid, spec, extension)?;
+            self.submit_job(uid, spec)?;
             self.job_mut(id)?.membership = Some(Membership {
                 run,
                 is_admitted: false,
@@ -363,7 +360,7 @@ impl State {
         }
         for id in unlisted.values() {
             let job = self.existing_job(*id);
-            (job.membership, job.extension.group) = (None, None);
+            (job.membership, job.spec.group) = (None, None);
         }
         if matches!(group.kind, GroupKind::Server(_)) {
             listed.sort();
@@ -437,21 +434,18 @@ impl State {
 
 /// Returns the primary's description of the group, if all members agree with it.
 fn described_group(members: &[SubmittedMember]) -> Result<GroupMember, Rejected> {
-    let primary = members.first().and_then(|(_, _, it)| it.group.clone());
+    let primary = members.first().and_then(|(_, spec)| spec.group.clone());
     let is_shared = |group: &GroupMember| {
         group.members.len() == members.len()
-            && members
-                .iter()
-                .enumerate()
-                .all(|(index, (_, spec, extension))| {
-                    spec.purpose.is_migration()
-                        && spec.name != group.name
-                        && extension.group
-                            == Some(GroupMember {
-                                index,
-                                ..group.clone()
-                            })
-                })
+            && members.iter().enumerate().all(|(index, (_, spec))| {
+                spec.purpose.is_migration()
+                    && spec.name != group.name
+                    && spec.group
+                        == Some(GroupMember {
+                            index,
+                            ..group.clone()
+                        })
+            })
     };
     let what = "the submitted jobs are not the members of one group";
     primary
@@ -497,7 +491,7 @@ fn check_regrouping(
         )
     } else if !job.is_finished()
         && !is_excluded
-        && members.iter().all(|(_, spec, _)| spec.name != *name)
+        && members.iter().all(|(_, spec)| spec.name != *name)
     {
         format!("job {name} is missing from its group; to drop it, exclude its database")
     } else {

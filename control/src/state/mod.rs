@@ -10,10 +10,10 @@ mod command;
 mod copy;
 mod cutover;
 mod event;
-mod extension;
 mod group;
 mod invariants;
 mod job;
+mod job_context;
 mod records;
 mod restore;
 mod staged_pages;
@@ -46,7 +46,7 @@ pub use self::table::{TableState, TableStatus};
 pub use self::verify::repair_owner::RepairOwner;
 pub use self::worker_membership::Worker;
 use crate::record::{SharedMap, SharedVec};
-use common::access::{AuditRecord, Credentials, CredentialsExtension};
+use common::access::{AuditRecord, Credentials};
 use common::base::id::{JobId, Millis, PartitionNo, TaskNo, WorkerId};
 use common::base::limits::EVENTS_MAX;
 use common::protocol::messages::WorkerHello;
@@ -76,8 +76,6 @@ pub struct State {
     next_event: u64,
     #[serde(default, skip_serializing_if = "Credentials::is_empty")]
     credentials: Credentials,
-    #[serde(default, skip_serializing_if = "CredentialsExtension::is_empty")]
-    credentials_extension: CredentialsExtension,
     #[serde(default, skip_serializing_if = "SharedVec::is_empty")]
     audit_log: SharedVec<AuditRecord>,
 }
@@ -106,7 +104,7 @@ impl State {
     fn apply(&mut self, command: Command) -> Result<Applied, Rejected> {
         match command {
             Command::SubmitJob { uid, spec } => {
-                self.submit_single_job(uid, *spec, Default::default())
+                self.submit_single_job(uid, *spec)
             }
             Command::AmendJob { job, spec, before } => self.amend(job, *spec, before.as_deref()),
             Command::NoteThrottled { job, reasons } => self.record_throttling(job, reasons),
@@ -122,11 +120,8 @@ impl State {
                 self.abort_cutover(job, round, failure)
             }
             Command::Reload { job, tables } => self.request_reload(job, tables),
-            Command::Resync { job, overrides } => self.request_resync_with(job, overrides),
+            Command::Resync { job, overrides } => self.request_resync(job, overrides),
             Command::SyncTables { job, request } => self.request_sync(job, request),
-            Command::SubmitExtendedJob { uid, spec, extension } => {
-                self.submit_single_job(uid, *spec, *extension)
-            }
             Command::SubmitGroup { members } => self.submit_group(members),
             Command::SetGroupIntent { name, intent } => self.set_group_intent(&name, intent),
             Command::SetGroupThrottle { name, throttle, before } => {

@@ -18,20 +18,20 @@ use super::{Event, Job, Partition, RetiredJob, State, TableTotals, Task, Worker}
 use crate::record::{Change, MergeError, Record, record_fields};
 
 record_fields!(State {
-    whole: retired_groups, next_job, next_worker, now, next_event, credentials,
-        credentials_extension;
+    whole: retired_groups, next_job, next_worker, now, next_event, credentials;
     nested: jobs, retired, staged_catalogs, workers, events, audit_log;
     derived: names;
 });
 
 record_fields!(Job {
-    whole: uid, spec, extension, membership, declared_throttle, revision, phase, intent, ending,
+    whole: uid, spec, membership, declared_throttle, revision, phase, intent, ending,
         failure, failed_in, failed_on, unfinished, submitted_at, phase_since, ended_at, catalog,
         mark, source_proof, snapshot, secured, followed, failover, changed_hosts, resync,
         sync_queue, tables, alterations, rewrite, complete, apart, to_reload, not_reloaded,
         reloads_failed, authority, cutover, stream, left, waits, closely, comparison_splits,
         unconfirmed, replay_worker, changed, noted, servers, dropped_foreign_keys, late_items,
-        dropped, unmoved, throttled, notified, outage, redone, restored, cutover_evidence;
+        dropped, unmoved, throttled, notified, outage, redone, restored, cutover_evidence,
+        abandoned_children;
     nested: plan, early, totals, verdicts, nulls, differing, cuts, partitions, tasks;
     derived: index;
 });

@@ -45,7 +45,7 @@ impl State {
         self.credentials
             .revoked_serials
             .extend(saved.credentials.revoked_serials);
-        for name in saved.credentials_extension.revoked_users {
+        for name in saved.credentials.revoked_users {
             self.revoke_user(name);
         }
         for record in std::mem::replace(&mut self.audit_log, saved.audit_log).iter() {
@@ -80,10 +80,7 @@ impl State {
         numbers.push(first..end.min(first + LOST_JOBS_MAX));
         // An earlier restore of the same snapshot numbered its jobs by the clock.
         numbers.push(first.max(end.saturating_sub(LOST_JOBS_MAX))..end);
-        self.existing_job(id)
-            .extension
-            .abandoned_children
-            .extend(numbers);
+        self.existing_job(id).abandoned_children.extend(numbers);
     }
 
     /// Returns why a restored job cannot continue, whatever the databases record.
@@ -178,8 +175,8 @@ impl State {
 impl Job {
     /// Records the end of a task that began by removing the remains of the job's abandoned children.
     pub(super) fn forget_abandoned_children(&mut self) {
-        if !self.extension.abandoned_children.is_empty() {
-            self.extension.abandoned_children.clear();
+        if !self.abandoned_children.is_empty() {
+            self.abandoned_children.clear();
             self.revision += 1;
         }
     }

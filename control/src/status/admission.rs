@@ -21,7 +21,6 @@ pub enum AwaitedResource {
     Connections,
     ReplicationSlot,
     /// A server's capacity has not been measured yet.
-    #[serde(other)]
     Unknown,
 }
 

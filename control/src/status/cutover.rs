@@ -218,9 +218,7 @@ fn reverse_status(
     if (warnings.is_empty() || reverse.intent == Intent::Pause) && !closed {
         warnings.extend(describe_interruption(state, (stream, reverse), view));
     }
-    let reports = view
-        .into_iter()
-        .flat_map(|it| it.report_extensions().values());
+    let reports = view.into_iter().flat_map(|it| it.observations().values());
     let mut shard_warnings = reports.flat_map(|it| &it.shard_warnings);
     warnings.extend(
         shard_warnings

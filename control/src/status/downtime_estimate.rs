@@ -28,7 +28,7 @@ const SYNC_CALLS: (u64, u64) = (1, 20);
 const KEYS_PER_TABLE_MS: u64 = 2;
 
 fn latest_measurement(view: &ClusterView, job: &Job) -> Option<DowntimeMeasurement> {
-    let reports = view.report_extensions().values();
+    let reports = view.observations().values();
     let all = reports.filter_map(|report| report.downtimes.get(&job.uid.0));
     all.max_by_key(|it| it.task).cloned()
 }

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 
 use super::{
-    CutoverStatus, FollowStatus, JobStatus, JobStatusExtension, ReverseStatus, job_status,
-    retired_job_status,
+    CutoverStatus, FollowStatus, JobStatus, ReverseStatus, job_status, overcommit_status,
+    queue_status, retired_job_status,
 };
 use crate::scheduling::cluster_observations::ClusterView;
 use crate::scheduling::step_progress::group_step_progress;
@@ -24,18 +24,17 @@ const NAMES_MAX: usize = 10;
 type Parts<'a, T> = [(&'a str, &'a T)];
 
 /// Returns the status of the group `name`, or `None` if there is no such group.
-pub fn group_status(
-    state: &State,
-    name: &str,
-    view: &ClusterView,
-) -> Option<(JobStatus, JobStatusExtension)> {
+pub fn group_status(state: &State, name: &str, view: &ClusterView) -> Option<JobStatus> {
     let mut members = member_statuses(state, name, view);
-    let mut extension =
-        JobStatusExtension::default().with_progress(state, members.first()?.id, view);
-    extension.steps = group_step_progress(&state.group_members(name), view);
-    extension.retained_log_bytes = None;
-    extension.group = Some(name.to_owned());
-    let status = merge_statuses(name, &members);
+    let primary = members.first()?.id;
+    let mut status = JobStatus {
+        steps: group_step_progress(&state.group_members(name), view),
+        queued: queue_status(state, primary, view),
+        overcommitted: overcommit_status(state, primary),
+        group: Some(name.to_owned()),
+        ..merge_statuses(name, &members)
+    };
+    status.awaited_ddl = status.find_awaited_ddl();
     let inventory = |it: &JobStatus| {
         state
             .job(it.id)
@@ -44,14 +43,14 @@ pub fn group_status(
     };
     let inventories = Vec::from_iter(members.iter().map(inventory));
     let parts = Vec::from_iter(members.iter().map(|it| it.job.as_str()).zip(&inventories));
-    extension.inventory.items = merge_messages(&parts, |it| it.omitted(), |it| &mut it.name);
+    status.inventory.items = merge_messages(&parts, |it| it.omitted(), |it| &mut it.name);
     for member in &mut members {
         member.tables.clear();
         member.objects.clear();
         member.notes.clear();
     }
-    extension.members = members;
-    Some((status, extension))
+    status.members = members;
+    Some(status)
 }
 
 /// Returns the status of each member, the primary first, also after the group was evicted.

@@ -23,6 +23,8 @@ pub mod verification_job;
 mod verification_method_and_notes;
 mod verify_results_and_exit_code;
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 pub use self::admission::{
@@ -43,7 +45,7 @@ pub use self::group::{
 pub use self::resync::ResyncProgress;
 pub use self::retained_log::{logs_to_measure, retained_log_bytes};
 pub use self::stall::{Stall, stall, unfinished_cutover};
-pub use self::table_states::{AppliedChanges, JobStatusExtension, TableStateStatus};
+pub use self::table_states::{AppliedChanges, TableStateStatus, table_states};
 pub use self::throttle::ThrottleStatus;
 pub use self::verification_method_and_notes::VerificationBasis;
 pub use self::verify_results_and_exit_code::{DifferingRangeStatus, VerifyStatus, has_differences};
@@ -51,7 +53,8 @@ use crate::scheduling::cluster_observations::ClusterView;
 use crate::scheduling::failure_detector::WorkerHealth;
 pub use crate::scheduling::step_progress::{RunningStep, StepKind, StepProgress, step_progress};
 use crate::state::{
-    CopyConsistency, Intent, Job, PartitionStage, Phase, RetiredJob, State, TableState, TaskStage,
+    CopyConsistency, Intent, Job, PartitionStage, Phase, RetiredJob, State, TableChangeCounts,
+    TableState, TaskStage,
 };
 use common::base::error_code::Failure;
 use common::base::failure_json::API_VERSION;
@@ -59,12 +62,13 @@ use common::base::id::{JobId, Millis, PartitionNo, TableNo, WorkerId};
 use common::cutover::Side;
 use common::plan::split_and_loss_summary::{AcceptedLoss, SplitSummary, accepted_losses};
 use common::protocol::lease::{Epoch, TxnId, WorkUnit};
+use common::schema::inventory::Inventory;
 use common::schema::ported_object::{ObjectStatus, PortedObject};
 use common::spec::job::JobSpec;
 use common::throttle::ThrottleSettings;
 
 /// Status of one job, as returned by `sterna status`.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct JobStatus {
     pub api_version: String,
     pub job: String,
@@ -122,6 +126,44 @@ pub struct JobStatus {
     pub failure: Option<Failure>,
     /// Exit status of `sterna clone` and `sterna wait` for this job.
     pub exit_code: u8,
+    // The remaining fields are costly, so only `JobStatus::with_details` and `group_status` set them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub queued: Option<QueueStatus>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub overcommitted: Option<OvercommitStatus>,
+    /// By the table's name on the active side. Empty unless the job is a migration.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub table_states: BTreeMap<String, TableStateStatus>,
+    /// Includes the job's reverse replication.
+    #[serde(default, skip_serializing_if = "TableChangeCounts::is_zero")]
+    pub table_changes: TableChangeCounts,
+    #[serde(default, skip_serializing_if = "Inventory::is_empty")]
+    pub inventory: Inventory,
+    /// Whether the source is the active side again, after a failback with replication to the target.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_failed_back: bool,
+    /// The running index builds and verification.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub steps: Vec<StepProgress>,
+    /// The measured size of the change log that the job or its reverse replication retains after a
+    /// failure.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retained_log_bytes: Option<u64>,
+    /// The applied row changes that the `changes` of no table include.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unattributed_changes: Option<u64>,
+    /// The applied row changes of all CDC tasks since the job started or last switched sides.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub total_changes: Option<u64>,
+    /// The group of this job, or of the job that it serves.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub group: Option<String>,
+    /// For a group, its members without their tables, objects and notes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub members: Vec<JobStatus>,
+    /// The DDL that the job or its reverse replication waits for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub awaited_ddl: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -130,8 +172,7 @@ pub struct TableStatus {
     /// Name of the table on the target.
     #[serde(default)]
     pub target: String,
-    /// The method used to split the table into partitions. `None` in responses from older
-    /// coordinators.
+    /// The method used to split the table into partitions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cut: Option<SplitSummary>,
     /// Lossy conversions that the user accepted for the table's columns.
@@ -465,6 +506,7 @@ pub fn job_status(state: &State, id: JobId, job: &Job, view: Option<&ClusterView
         exit_code: exit_code(job),
         failure: job.failure.clone(),
         tables,
+        ..JobStatus::default()
     }
 }
 
@@ -495,12 +537,15 @@ pub fn retired_job_status(state: &State, retired: &RetiredJob) -> JobStatus {
 /// Response of `GetSpec`. It also deserializes as a plain [`JobSpec`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SpecStatus {
-    /// The options in effect.
+    /// The options in effect, and the group.
     #[serde(flatten)]
     pub spec: JobSpec,
     /// See [`Job::declared_throttle`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub declared_throttle: Option<Box<ThrottleSettings>>,
+    /// For a comparison, the tables whose target rows its plan has found to be of unknown ownership.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub found_shared_tables: Vec<String>,
 }
 
 fn table_statuses(job: &Job) -> Vec<TableStatus> {

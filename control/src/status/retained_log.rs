@@ -26,7 +26,7 @@ fn live_workers(view: &ClusterView) -> impl Iterator<Item = WorkerId> {
 
 fn reported_size(view: &ClusterView, job: &Job) -> Option<(WorkerId, u64)> {
     live_workers(view).find_map(|worker| {
-        let sizes = &view.report_extensions().get(&worker)?.retained_logs;
+        let sizes = &view.observations().get(&worker)?.retained_logs;
         let (_, bytes) = sizes.iter().find(|(uid, _)| *uid == job.uid)?;
         Some((worker, *bytes))
     })

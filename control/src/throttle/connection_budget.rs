@@ -14,8 +14,8 @@ use super::server_limits::{
 };
 use crate::state::{Job, Phase, State};
 use common::base::id::{JobId, Millis, WorkerId};
-use common::protocol::server_capacity::{LimitScope, ServerCapacity, ServerSharing};
-use common::protocol::session_extension::ReportExtension;
+use common::protocol::observations::WorkerObservations;
+use common::protocol::server_capacity::ServerSharing;
 use common::throttle::MonitoredSide;
 use common::throttle::{ConnectionDirective, ConnectionReport};
 
@@ -91,8 +91,6 @@ pub(crate) struct ConnectionBudgets {
     /// The measurements that were reported since the last update.
     unread: BTreeMap<JobSide, (WorkerId, Option<i64>)>,
     has_several_migrations: bool,
-    /// Whether no worker has reported to this leader yet.
-    pub(super) awaits_reports: bool,
 }
 
 impl ConnectionBudgets {
@@ -123,7 +121,7 @@ impl ConnectionBudgets {
         &mut self,
         state: &State,
         now: Millis,
-        extensions: &BTreeMap<WorkerId, ReportExtension>,
+        observations: &BTreeMap<WorkerId, WorkerObservations>,
     ) {
         self.reports
             .retain(|worker, _| state.worker(*worker).is_some());
@@ -136,23 +134,15 @@ impl ConnectionBudgets {
                 continue;
             };
             let url = &endpoint_of(job, key.1).url;
-            let reported = extensions
+            let reported = observations
                 .get(&worker)
                 .and_then(|it| it.server_capacities.get(url));
             // The worker drops a result for which the leader has stopped asking.
-            if reported.is_none() && budget.measurer.is_none_or(|(asked, _)| asked != worker) {
-                continue;
-            }
-            // A worker of an older version reports only the tightest limit.
-            let capacity = reported.cloned().unwrap_or_else(|| ServerCapacity {
-                spare: Vec::from_iter(spare.map(|spare| (LimitScope::Server, spare))),
-                is_unreachable: spare.is_none(),
-                ..ServerCapacity::default()
-            });
+            let Some(capacity) = reported else { continue };
             if capacity.spare.is_empty() {
                 budget.record_measurement(now, spare, 1);
             }
-            refreshed.extend(self.servers.record(now, key, &capacity));
+            refreshed.extend(self.servers.record(now, key, capacity));
         }
         if !refreshed.is_empty() {
             self.divide_room(state, now, &refreshed);
@@ -192,7 +182,7 @@ impl ConnectionBudgets {
 
     /// Recomputes the budgets whose tightest limit has just been measured.
     fn divide_room(&mut self, state: &State, now: Millis, refreshed: &BTreeSet<LimitKey>) {
-        let mut ledger = ConnectionLedger::new(state, &self.servers, true);
+        let mut ledger = ConnectionLedger::new(state, &self.servers);
         ledger.count_waiting_jobs();
         let mut by_limit: BTreeMap<&LimitKey, (BulkRoom<'_>, Vec<&mut Budget>)> = BTreeMap::new();
         for (key, budget) in &mut self.budgets {
@@ -257,8 +247,7 @@ impl ConnectionBudgets {
 
     /// Returns the current bookings, against which the caller can admit further jobs.
     pub fn ledger<'a>(&'a self, state: &'a State) -> ConnectionLedger<'a> {
-        let is_measurable = self.awaits_reports || !self.reports.is_empty();
-        ConnectionLedger::new(state, &self.servers, is_measurable)
+        ConnectionLedger::new(state, &self.servers)
     }
 
     /// Returns whether the job has work for which the latency of its source is worth a connection.
@@ -287,8 +276,8 @@ impl ConnectionBudgets {
         BTreeMap::from_iter(by_url)
     }
 
-    /// Returns the number of bulk work units that may use the job's source and its target. Workers
-    /// of older versions cannot measure, so a cluster of those has no budgets.
+    /// Returns the number of bulk work units that may use the job's source and its target. There is
+    /// no budget until a worker has reported its connections.
     pub fn units(&self, job: JobId) -> [u32; 2] {
         MonitoredSide::ALL.map(|side| match self.budgets.get(&(job, side)) {
             Some(budget) if !self.reports.is_empty() => budget.units(),

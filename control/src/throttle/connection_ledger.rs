@@ -97,7 +97,7 @@ impl ConnectionShortage {
             return format!("if this lasts, check that the workers can reach the {side}");
         }
         let limit = match &self.scope {
-            LimitScope::Server | LimitScope::Unknown => "max_connections".to_owned(),
+            LimitScope::Server => "max_connections".to_owned(),
             LimitScope::Account(name) => format!("the connection limit of account {name}"),
             LimitScope::Database(name) => format!("the connection limit of database {name}"),
             LimitScope::ReplicationSlots | LimitScope::LogSenders => {
@@ -260,11 +260,11 @@ pub(crate) struct ConnectionLedger<'a> {
 }
 
 impl<'a> ConnectionLedger<'a> {
-    pub(super) fn new(state: &'a State, servers: &'a ServerLimits, is_measurable: bool) -> Self {
+    pub(super) fn new(state: &'a State, servers: &'a ServerLimits) -> Self {
         let mut ledger = ConnectionLedger {
             state,
             servers,
-            is_enforced: is_measurable && has_several_migrations(state),
+            is_enforced: has_several_migrations(state),
             bookings: BTreeMap::new(),
             turns: BTreeSet::new(),
             switching: BTreeMap::new(),

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use crate::state::State;
 use common::base::id::{Millis, WorkerId};
-use common::protocol::session_extension::ReportExtension;
+use common::protocol::observations::WorkerObservations;
 use common::throttle::ThrottleReport;
 
 /// The latest throttle report of each worker, with its arrival time.
@@ -22,7 +22,7 @@ pub struct ThrottleInputs<'a> {
     pub term: u64,
     pub state: &'a State,
     pub said: &'a LatestReports,
-    pub extensions: &'a BTreeMap<WorkerId, ReportExtension>,
+    pub observations: &'a BTreeMap<WorkerId, WorkerObservations>,
     pub statements: &'a StatementRates,
     /// True for the first decision of this leader's term.
     pub is_first: bool,
@@ -88,7 +88,7 @@ mod tests {
                 term: 1,
                 state: &state,
                 said: reports,
-                extensions: &std::collections::BTreeMap::new(),
+                observations: &std::collections::BTreeMap::new(),
                 statements: &statements,
                 is_first: true,
                 unknown: false,

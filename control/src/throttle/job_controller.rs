@@ -180,7 +180,7 @@ impl ThrottleController {
         let obstacle = |worker: WorkerId| {
             Some(
                 inputs
-                    .extensions
+                    .observations
                     .get(&worker)?
                     .refused_jobs
                     .get(&id)?

@@ -23,8 +23,8 @@ use self::job_controller::ThrottleController;
 use crate::state::{Command, EventKind, Job, State};
 use common::base::id::{JobId, Millis, WorkerId};
 use common::cdc::table_counts::TableCounts;
+use common::protocol::observations::WorkerObservations;
 use common::protocol::server_capacity::ServerSharing;
-use common::protocol::session_extension::ReportExtension;
 use common::throttle::SHARE_VALIDITY_MS;
 use common::throttle::SchedulingLimits;
 use common::throttle::{Kind, ThrottleReason};
@@ -54,15 +54,15 @@ pub struct ClusterThrottle {
     statement_rates: StatementRates,
     controllers: BTreeMap<JobId, ThrottleController>,
     pub(crate) connections: ConnectionBudgets,
-    /// The extension of each worker's latest throttle report.
-    pub(crate) extensions: BTreeMap<WorkerId, ReportExtension>,
+    /// The observations in each worker's latest report.
+    pub(crate) observations: BTreeMap<WorkerId, WorkerObservations>,
     /// The workers that must not get work of a job, as `control::placement` has decided.
     pub(crate) excluded: BTreeSet<(JobId, WorkerId)>,
     /// What each job is waiting for if all available workers are excluded.
     pub(crate) placement_waits: BTreeMap<JobId, String>,
     /// The time since which no available worker has been able to run each job.
     pub(crate) refused_since: BTreeMap<JobId, Millis>,
-    /// The last counts that the extensions had for each job.
+    /// The last counts that the observations had for each job.
     pub(crate) table_counts: BTreeMap<JobId, TableCounts>,
 }
 
@@ -125,11 +125,10 @@ impl ClusterThrottle {
         self.statement_rates
             .retain(|worker, _| reports.contains_key(worker));
         self.table_counts.retain(|job, _| state.job(*job).is_some());
-        self.extensions
+        self.observations
             .retain(|worker, _| state.worker(*worker).is_some());
         let mut connections = std::mem::take(&mut self.connections);
-        connections.awaits_reports = self.reports.is_empty();
-        connections.update(state, now, &self.extensions);
+        connections.update(state, now, &self.observations);
         connections.choose_measurers(state, now, |worker, job| self.may_run(worker, job));
         self.connections = connections;
         let unknown = self.has_unreported_shares(state, now);
@@ -147,7 +146,7 @@ impl ClusterThrottle {
             term,
             state,
             said: &self.reports,
-            extensions: &self.extensions,
+            observations: &self.observations,
             statements: &self.statement_rates,
             is_first,
             unknown,

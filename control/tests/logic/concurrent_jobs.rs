@@ -10,11 +10,12 @@ use common::cdc::{CdcAvailability, FollowMode, FollowProgress};
 use common::protocol::job_resources::{Obstacle, Refusal};
 use common::protocol::lease::WorkUnit;
 use common::protocol::messages::{UnitProgress, WaitTimes, WorkOrder, WorkerReport};
-use common::protocol::session_extension::ReportExtension;
+use common::protocol::observations::WorkerObservations;
+use common::protocol::server_capacity::{LimitScope, ServerCapacity};
 use common::protocol::task::{TaskKind, TaskResult};
 use common::schema::{InspectedTable, KeySample};
 use common::spec::group::{DatabaseSelection, GroupKind, GroupMember};
-use common::spec::job::{Endpoint, JobSpec, JobSpecExtension};
+use common::spec::job::{Endpoint, JobSpec};
 use common::throttle::{ConnectionReport, ThrottleReport};
 use control::scheduling::cluster_observations::ClusterView;
 use control::scheduling::cutover_decisions::decide_cutovers;
@@ -121,18 +122,15 @@ impl World {
     fn submit_group(&mut self, size: usize) {
         let labels = Vec::from_iter((0..size).map(|index| index.to_string()));
         let members = Vec::from_iter((0..size).map(|index| {
-            let (uid, spec) = self.new_job(FollowMode::Live);
+            let (uid, mut spec) = self.new_job(FollowMode::Live);
             let kind = GroupKind::Server(DatabaseSelection::default());
-            let extension = JobSpecExtension {
-                group: Some(GroupMember::new(
-                    "all".to_owned(),
-                    index,
-                    labels.clone(),
-                    kind,
-                )),
-                ..JobSpecExtension::default()
-            };
-            (uid, *spec, extension)
+            spec.group = Some(GroupMember::new(
+                "all".to_owned(),
+                index,
+                labels.clone(),
+                kind,
+            ));
+            (uid, *spec)
         }));
         let command = Command::SubmitGroup { members };
         self.model.state.apply_entry(Entry {
@@ -221,17 +219,16 @@ impl World {
             progress,
             memory_bytes: 0,
             seq: 1,
+            throttle: Default::default(),
+            observations: Default::default(),
         };
-        let mut extension = ReportExtension {
-            supports_groups: worker != WorkerId(1),
-            ..ReportExtension::default()
-        };
+        let mut observations = WorkerObservations::default();
         for job in self.restricted.iter().filter(|_| worker != WorkerId(1)) {
             let refusal = Refusal::new(Obstacle::DeniedData, "denied".to_owned());
-            extension.refused_jobs.insert(*job, refusal);
+            observations.refused_jobs.insert(*job, refusal);
         }
         self.model.view.see(worker, &report);
-        self.model.view.record_extension(worker, extension);
+        self.model.view.record_observations(worker, observations);
     }
 
     /// Returns the running units of each migration that runs more than its stream.
@@ -255,10 +252,21 @@ impl World {
         let (state, now) = (&self.model.state, self.model.view.now);
         let units: usize = state.jobs().map(|(_, job)| running_units(job)).sum();
         let spare = budget as i64 - (units + self.working_migrations().len()) as i64;
-        let throttles = &mut self.model.view.throttles;
+        let view = &mut self.model.view;
+        let capacity = ServerCapacity {
+            spare: vec![(LimitScope::Server, spare)],
+            ..ServerCapacity::default()
+        };
         for (worker, _) in state.workers() {
-            let directives = throttles.orders(state, worker).connections;
+            let directives = view.throttles.orders(state, worker).connections;
             let asked = directives.iter().filter(|it| it.measure_interval_ms > 0);
+            if let Some(mut observations) = view.observations().get(&worker).cloned() {
+                let measured = asked
+                    .clone()
+                    .map(|it| (it.endpoint.url.clone(), capacity.clone()));
+                observations.server_capacities = measured.collect();
+                view.record_observations(worker, observations);
+            }
             let reports = asked.map(|it| ConnectionReport {
                 job: it.job,
                 side: it.side,
@@ -270,9 +278,9 @@ impl World {
                 connections: Some(reports.collect()),
                 ..ThrottleReport::default()
             };
-            throttles.hear(now, worker, report);
+            view.throttles.hear(now, worker, report);
         }
-        throttles.decide(state, 1, now);
+        view.throttles.decide(state, 1, now);
     }
 
     /// Returns the connections to a server if all intermittent sessions are open.

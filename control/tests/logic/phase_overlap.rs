@@ -209,7 +209,7 @@ fn a_horizon_counts_only_after_a_matching_and_uninterrupted_read_back() {
         if is_restarted {
             run.model.add_worker("a", 4);
         }
-        let horizons = run.model.state.context_extension(run.job()).row_horizons;
+        let horizons = run.model.state.job_context(run.job()).row_horizons;
         assert_eq!(horizons.contains_key(&LARGE), is_equal && !is_restarted);
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::support::cluster_model::{ClusterModel, JOB};
 use common::protocol::lease::{Lease, WorkUnit};
-use common::protocol::session_extension::{IndexProgress, ReportExtension};
+use common::protocol::observations::{IndexProgress, WorkerObservations};
 use common::protocol::task::TaskKind;
 use control::state::{Command, PartitionStage};
 use control::status::step_progress;
@@ -48,12 +48,12 @@ fn progress_is_unknown_until_the_server_reports_it() {
     model.submit("shop").expect("the job is valid");
     let builds = start_indexing(&mut model);
     let mut after_ten_seconds = |permille: Option<u32>| {
-        let mut report = ReportExtension::default();
+        let mut report = WorkerObservations::default();
         let progress = IndexProgress::new("scanning".to_owned(), permille);
         report
             .index_builds
             .extend(builds.iter().map(|lease| (*lease, progress.clone())));
-        model.view.record_extension(worker, report);
+        model.view.record_observations(worker, report);
         model.view.now = model.view.now.plus(10_000);
         model.view.track_progress(&model.state);
         let job = model.state.job(JOB).expect("the job exists");

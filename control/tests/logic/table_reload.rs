@@ -648,3 +648,50 @@ fn a_failed_job_never_widens_a_partial_repair() {
     assert!(!accepts(&mut cluster, "orders", &[]));
     assert!(accepts(&mut cluster, "users", &missing));
 }
+
+#[test]
+fn disabled_safeguards_outlast_an_amendment_and_reach_no_reload() {
+    let mut model = ClusterModel::new(true);
+    model.log = Some(CdcAvailability::Usable);
+    model.configure = |spec| {
+        spec.follow = FollowMode::Live;
+        spec.overrides.allow_mass_delete = true;
+        spec.overrides.no_save_rows = true;
+    };
+    let worker = model.add_worker("w1", 8);
+    model.submit("shop").expect("a new job");
+    let mut cluster = ReloadCluster {
+        model,
+        worker,
+        has_new_table: false,
+        altered_table: None,
+    };
+    cluster.run_until_idle(NO_OVERRIDE);
+    let spec_of = |cluster: &ReloadCluster, job| {
+        cluster
+            .model
+            .state
+            .job(job)
+            .expect("it exists")
+            .spec
+            .clone()
+    };
+    let submitted = spec_of(&cluster, JOB);
+    let mut spec = Box::new(submitted.options());
+    let before = Some(spec.clone());
+    (spec.drift, spec.overrides.trust_source) = (DriftMode::Apply, true);
+    let amend = Command::AmendJob {
+        job: JOB,
+        spec,
+        before,
+    };
+    cluster.model.apply(amend).expect("the options are current");
+    let amended = spec_of(&cluster, JOB);
+    assert_eq!(amended.drift, DriftMode::Apply);
+    assert_eq!(amended.overrides, submitted.overrides);
+    assert!(amended.overrides.allow_mass_delete);
+
+    cluster.reload("users");
+    let reload = spec_of(&cluster, JobId(2));
+    assert!(reload.reload.is_some() && reload.overrides.is_default());
+}

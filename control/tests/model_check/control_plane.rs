@@ -286,6 +286,8 @@ fn report(life: ProcessId, words: &[UnitAck]) -> WorkerReport {
         progress: Vec::new(),
         memory_bytes: 0,
         seq: 1,
+        throttle: Default::default(),
+        observations: Default::default(),
     }
 }
 

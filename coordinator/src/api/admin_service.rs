@@ -1,4 +1,4 @@
-//! The gRPC admin API used by the CLI and by scripts.
+//! The gRPC admin API used by the CLI.
 //!
 //! Handlers translate requests into state reads and commands, and return the documented JSON. The
 //! rules themselves are enforced by the replicated state. Any coordinator accepts requests;
@@ -10,12 +10,12 @@ use common::base::error_code::{Code, Failure};
 use common::base::failure_json::API_VERSION;
 use common::base::fault_injection::Fault;
 use common::base::id::{JobId, JobUid, WorkerId};
-use common::base::limits::MESSAGE_BYTES_MAX;
+use common::base::limits::{MESSAGE_BYTES_MAX, PAGE_BYTES};
 use common::plan::objects::omission_script::OmissionScript;
-use common::spec::job::{JobSpec, JobSpecExtension};
+use common::spec::job::JobSpec;
 use control::state::{Applied, Command, Intent, State, SwitchRequest};
 use control::status::{self, PeerListEntry, PeersStatus};
-use futures::Stream;
+use futures::{Stream, stream};
 use proto::v1;
 use proto::v1::admin_client::AdminClient;
 use serde::Serialize;
@@ -24,7 +24,8 @@ use tonic::{Code as Grpc, Request, Response, Status};
 
 use super::event_stream::{EventReader, History};
 use super::group_requests::{self, jobs_named, unfinished_members};
-use super::leader_forwarding::{LeaderRouter, routed};
+use super::leader_forwarding::{LeaderRouter, caller_of, routed};
+use super::operator_requests::{require_credentials, usage};
 use super::request_validation::{self, PEER_TEXT_BYTES_MAX, invalid_request};
 use crate::fault_injection;
 use crate::raft::{Peer, ProposeError};
@@ -34,9 +35,10 @@ use crate::shared_context::{
 use crate::webhooks::admission;
 
 pub(super) type Reply = Result<Response<v1::JsonReply>, Status>;
+pub(super) type PageStream = Pin<Box<dyn Stream<Item = Result<v1::Page, Status>> + Send>>;
 pub(super) type EventStream = Pin<Box<dyn Stream<Item = Result<v1::JsonReply, Status>> + Send>>;
 
-/// Implements `sterna.v1.Admin`.
+/// Implements `sterna.cluster.v1.Admin`.
 pub(crate) struct AdminService {
     pub(super) shared: CoordinatorContext,
     router: LeaderRouter,
@@ -60,9 +62,15 @@ fn leader_client(channel: Channel) -> AdminClient<Channel> {
 #[tonic::async_trait]
 impl v1::admin_server::Admin for AdminService {
     type EventsStream = EventStream;
+    type GetJobStream = PageStream;
+    type ListAuditRecordsStream = EventStream;
 
     async fn submit_job(&self, request: Request<v1::SubmitJobRequest>) -> Reply {
         routed!(audited self, request, submit, submit_job)
+    }
+
+    async fn submit_group(&self, request: Request<v1::SubmitGroupRequest>) -> Reply {
+        routed!(audited self, request, submit_members, submit_group)
     }
 
     async fn set_intent(&self, request: Request<v1::SetIntentRequest>) -> Reply {
@@ -73,8 +81,20 @@ impl v1::admin_server::Admin for AdminService {
         routed!(audited self, request, reload, reload_tables)
     }
 
-    async fn resync_job(&self, request: Request<v1::ResyncJobRequest>) -> Reply {
+    async fn resync_job(&self, request: Request<v1::JobRequest>) -> Reply {
         routed!(audited self, request, resync, resync_job)
+    }
+
+    async fn get_resync_preview(&self, request: Request<v1::GetJobRequest>) -> Reply {
+        routed!(self, request, preview, get_resync_preview)
+    }
+
+    async fn get_repair_owners(&self, request: Request<v1::JobRequest>) -> Reply {
+        routed!(self, request, repair_owners, get_repair_owners)
+    }
+
+    async fn sync_tables(&self, request: Request<v1::JobRequest>) -> Reply {
+        routed!(audited self, request, sync, sync_tables)
     }
 
     async fn cut_over(&self, request: Request<v1::CutOverRequest>) -> Reply {
@@ -85,8 +105,22 @@ impl v1::admin_server::Admin for AdminService {
         routed!(audited self, request, amend, amend_job)
     }
 
-    async fn get_job(&self, request: Request<v1::GetJobRequest>) -> Reply {
-        routed!(self, request, show_job, get_job)
+    async fn get_job(
+        &self,
+        request: Request<v1::GetJobRequest>,
+    ) -> Result<Response<PageStream>, Status> {
+        let local = |message| async {
+            let json = self.show_job(message).await?.into_inner().json;
+            let starts = (0..json.len()).step_by(PAGE_BYTES);
+            Ok(page_stream(starts.map(move |at| {
+                json[at..json.len().min(at + PAGE_BYTES)].to_vec()
+            })))
+        };
+        let forward = |channel, request| async move {
+            let pages = leader_client(channel).get_job(request).await?;
+            Ok(pages.map(|pages| Box::pin(pages) as PageStream))
+        };
+        self.router.dispatch(request, local, forward).await
     }
 
     async fn get_spec(&self, request: Request<v1::GetJobRequest>) -> Reply {
@@ -156,26 +190,101 @@ impl v1::admin_server::Admin for AdminService {
     async fn transfer_leader(&self, request: Request<v1::PeerRequest>) -> Reply {
         routed!(audited self, request, transfer_leadership, transfer_leader)
     }
+
+    async fn revoke_user(&self, request: Request<v1::UserRequest>) -> Reply {
+        require_credentials(&request)?;
+        if caller_of(&request).name == request.get_ref().name {
+            return Err(usage(
+                "you cannot revoke your own name; use another admin's certificate",
+            ));
+        }
+        routed!(audited self, request, remove_user, revoke_user)
+    }
+
+    async fn create_token(&self, request: Request<v1::CreateTokenRequest>) -> Reply {
+        require_credentials(&request)?;
+        routed!(audited self, request, add_token, create_token)
+    }
+
+    async fn list_tokens(&self, request: Request<v1::Empty>) -> Reply {
+        routed!(self, request, show_tokens, list_tokens)
+    }
+
+    async fn revoke_token(&self, request: Request<v1::RevokeTokenRequest>) -> Reply {
+        require_credentials(&request)?;
+        routed!(audited self, request, remove_token, revoke_token)
+    }
+
+    async fn revoke_certificate(&self, request: Request<v1::RevokeCertificateRequest>) -> Reply {
+        require_credentials(&request)?;
+        routed!(audited self, request, add_revocation, revoke_certificate)
+    }
+
+    async fn fetch_credentials(&self, _: Request<v1::Empty>) -> Reply {
+        Ok(self
+            .shared
+            .consensus
+            .with_state(|state| json_reply(state.credentials())))
+    }
+
+    async fn list_audit_records(
+        &self,
+        request: Request<v1::EventsRequest>,
+    ) -> Result<Response<EventStream>, Status> {
+        let stream = |request: v1::EventsRequest| {
+            let history = History::Audit(Some(request.job).filter(|job| !job.is_empty()));
+            let reader =
+                EventReader::new(self.shared.clone(), request.after, history, request.follow);
+            Response::new(Box::pin(reader.into_stream()) as EventStream)
+        };
+        if request.get_ref().follow {
+            return Ok(stream(request.into_inner()));
+        }
+        let local = |message| async {
+            self.shared
+                .confirm_leadership()
+                .await
+                .map(|()| stream(message))
+        };
+        let forward = |channel, request| async move {
+            let records = leader_client(channel).list_audit_records(request).await?;
+            Ok(records.map(|records| Box::pin(records) as EventStream))
+        };
+        self.router.dispatch(request, local, forward).await
+    }
+
+    async fn save_snapshot(
+        &self,
+        request: Request<v1::Empty>,
+    ) -> Result<Response<v1::ClusterSnapshot>, Status> {
+        routed!(audited self, request, export_state, save_snapshot)
+    }
+
+    async fn restore_snapshot(&self, request: Request<v1::ClusterSnapshot>) -> Reply {
+        let caller = caller_of(&request).name;
+        let local = |message| self.import_state(message, caller.clone());
+        let forward = |channel, request| async move {
+            leader_client(channel).restore_snapshot(request).await
+        };
+        self.router
+            .dispatch_audited("restore_snapshot", request, local, forward)
+            .await
+    }
+
+    async fn delete_job(&self, request: Request<v1::DeleteJobRequest>) -> Reply {
+        routed!(audited self, request, forget_job, delete_job)
+    }
+
+    async fn read_dashboard(&self, request: Request<v1::DashboardQuery>) -> Reply {
+        routed!(self, request, answer_query, read_dashboard)
+    }
 }
 
 /// Request handlers that run on the leader.
 impl AdminService {
     async fn submit(&self, request: v1::SubmitJobRequest) -> Reply {
-        self.submit_with(request, JobSpecExtension::default()).await
-    }
-
-    pub(super) async fn submit_with(
-        &self,
-        request: v1::SubmitJobRequest,
-        extension: JobSpecExtension,
-    ) -> Reply {
         let (uid, spec) = self.admit_job(&request)?;
-        let extension = Box::new(extension);
-        let submit = Command::SubmitExtendedJob {
-            uid,
-            spec,
-            extension,
-        };
+        let submit = Command::SubmitJob { uid, spec };
         let applied = self.shared.propose(submit).await?;
         if fault_injection::inject(Fault::AdminAfterSubmit).await {
             // Simulate a broken connection. A retry with the same uid returns the same job.
@@ -310,22 +419,7 @@ impl AdminService {
         }
     }
 
-    async fn resync(&self, request: v1::ResyncJobRequest) -> Reply {
-        self.shared.confirm_leadership().await?;
-        if self.is_group(&request.job) {
-            return self.resync_group(&request.job, Default::default()).await;
-        }
-        let job = self.find_job(&request.job)?;
-        self.shared
-            .propose(Command::Resync {
-                job,
-                overrides: Default::default(),
-            })
-            .await?;
-        self.job_status_reply(job)
-    }
-
-    pub(super) async fn show_job(&self, request: v1::GetJobRequest) -> Reply {
+    async fn show_job(&self, request: v1::GetJobRequest) -> Reply {
         self.shared.confirm_leadership().await?;
         if let Ok(reply) = self.group_reply(&request.job) {
             return Ok(reply);
@@ -340,24 +434,15 @@ impl AdminService {
         let id = self.find_job(&request.job)?;
         let read = |state: &State| {
             let job = state.job(id)?;
-            let status = |view: &_| status::job_status(state, id, job, Some(view));
-            let extension = self
-                .shared
-                .with_view(|view| status::JobStatusExtension::from_view(state, id, view));
-            Some(extension.beside(self.shared.with_view(status)))
+            Some(self.shared.with_view(|view| {
+                status::job_status(state, id, job, Some(view)).with_details(state, view)
+            }))
         };
         let found = self.shared.consensus.with_state(read);
         Ok(json_reply(&found.ok_or_else(|| no_such_job(&request.job))?))
     }
 
     async fn show_spec(&self, request: v1::GetJobRequest) -> Reply {
-        #[derive(Serialize)]
-        struct ExtendedSpec {
-            #[serde(flatten)]
-            status: status::SpecStatus,
-            #[serde(flatten)]
-            extension: JobSpecExtension,
-        }
         self.shared.confirm_leadership().await?;
         let read = |state: &State| {
             let member = unfinished_members(state, &request.job)
@@ -369,24 +454,13 @@ impl AdminService {
                 return Some(json_reply(&retired.spec.redacted()));
             }
             let job = state.job(member.or_else(|| find_job_id(state, &request.job))?)?;
-            let status = status::SpecStatus {
-                spec: job.spec.redacted(),
+            let comparison = job.plan.iter().filter(|_| !job.spec.purpose.is_migration());
+            let shared = comparison.flat_map(|plan| &plan.strategy.shared_tables);
+            Some(json_reply(&status::SpecStatus {
+                spec: job.spec.inherited().redacted(),
                 declared_throttle: job.declared_throttle.clone(),
-            };
-            let mut extension = JobSpecExtension {
-                group: job.group().cloned(),
-                ..JobSpecExtension::default()
-            };
-            if let Some(plan) = job
-                .plan
-                .as_ref()
-                .filter(|_| !job.spec.purpose.is_migration())
-            {
-                extension
-                    .shared_tables
-                    .extend(plan.strategy.shared_tables.iter().cloned());
-            }
-            Some(json_reply(&ExtendedSpec { status, extension }))
+                found_shared_tables: shared.cloned().collect(),
+            }))
         };
         let spec = self.shared.consensus.with_state(read);
         spec.ok_or_else(|| no_such_job(&request.job))
@@ -529,7 +603,7 @@ impl AdminService {
             self.shared.with_view(|view| {
                 let mut listed = serde_json::json!(status::workers_status(state, Some(view)));
                 for (at, (worker, _)) in state.workers().enumerate() {
-                    let report = view.report_extensions().get(&worker);
+                    let report = view.observations().get(&worker);
                     if let Some(error) = report.and_then(|report| report.policy_error.as_deref()) {
                         listed["workers"][at]["policy_error"] = error.into();
                     }
@@ -631,4 +705,12 @@ pub(super) fn json_reply(value: &impl Serialize) -> Response<v1::JsonReply> {
     Response::new(v1::JsonReply {
         json: proto::to_json(value),
     })
+}
+
+/// Streams `pages`, followed by the empty page that marks the end.
+pub(super) fn page_stream(
+    pages: impl Iterator<Item = Vec<u8>> + Send + 'static,
+) -> Response<PageStream> {
+    let pages = pages.chain([Vec::new()]).map(|data| v1::Page { data });
+    Response::new(Box::pin(stream::iter(pages.map(Ok::<_, Status>))))
 }

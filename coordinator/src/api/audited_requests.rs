@@ -36,7 +36,6 @@ summaries! {
     SetIntentRequest(it) => Some(&it.job), it.intent;
     ReloadTablesRequest(it) => Some(&it.job), it.tables.join(",");
     SubmitGroupRequest(it) => Some(&it.group), format!("{} members", it.members.len());
-    ResyncJobRequest(it) => Some(&it.job), "";
     JobRequest(it) => Some(&it.job), String::from_utf8_lossy(&it.options);
     CutOverRequest(it) => Some(&it.job), format!("{} {}{}", it.action, it.to, if it.without_reverse { " without_reverse" } else { "" }).trim_end();
     DeleteJobRequest(it) => Some(&it.job), if it.force { "force" } else { "" };

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use common::base::error_code::{Code, Failure};
-use common::base::id::{JobId, JobUid};
-use common::spec::job::{JobSpec, JobSpecExtension, RewriteOverrides};
+use common::base::id::JobId;
+use common::spec::job::RewriteOverrides;
 use control::scheduling::cluster_observations::ClusterView;
 use control::state::{Command, Job, State};
 use control::status;
@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use tonic::{Code as Grpc, Status};
 
 use super::admin_service::{AdminService, Reply, json_reply};
-use super::request_validation::{self, REPAIR_SPEC_BYTES_MAX, check_size, invalid_request};
+use super::request_validation::{REPAIR_SPEC_BYTES_MAX, check_size, invalid_request};
 use crate::shared_context::no_such_job;
 
 impl AdminService {
@@ -22,11 +22,10 @@ impl AdminService {
             request.members.iter().map(|it| it.spec.len()).sum(),
             REPAIR_SPEC_BYTES_MAX,
         )?;
-        let mut members: Vec<(JobUid, JobSpec, JobSpecExtension)> = Vec::new();
+        let mut members = Vec::new();
         for member in &request.members {
-            let extension = request_validation::admit_extension(&member.spec)?;
             let (uid, spec) = self.admit_job(member)?;
-            if extension
+            if spec
                 .group
                 .as_ref()
                 .is_none_or(|it| it.name != request.group)
@@ -37,7 +36,7 @@ impl AdminService {
                 );
                 return Err(invalid_request(Code::Usage, what));
             }
-            members.push((uid, *spec, extension));
+            members.push((uid, *spec));
         }
         self.propose_to_group(&request.group, Command::SubmitGroup { members })
             .await
@@ -55,8 +54,7 @@ impl AdminService {
                 .with_view(|view| status::group_status(state, name, view))
         };
         let found = self.shared.consensus.with_state(read);
-        let (status, extension) = found.ok_or_else(|| no_such_job(name))?;
-        Ok(json_reply(&extension.beside(status)))
+        Ok(json_reply(&found.ok_or_else(|| no_such_job(name))?))
     }
 
     /// Finds the job that receives a command which acts on a whole group.
@@ -134,13 +132,13 @@ pub(super) fn list_jobs(state: &State, view: &ClusterView) -> Value {
         };
         list["jobs"][at]["group"] = name.into();
         if names.insert(name)
-            && let Some((it, extension)) = status::group_status(state, name, view)
+            && let Some(it) = status::group_status(state, name, view)
         {
-            let members = Vec::from_iter(extension.members.iter().map(|it| &it.job));
+            let members = Vec::from_iter(it.members.iter().map(|member| &member.job));
             groups.push(json!({
                 "job": name, "id": it.id, "members": members, "phase": it.phase, "intent": it.intent,
                 "source": it.source, "target": it.target, "partitions": it.partitions,
-                "rows_copied": it.rows_copied, "queued": extension.queued, "exit_code": it.exit_code,
+                "rows_copied": it.rows_copied, "queued": it.queued, "exit_code": it.exit_code,
             }));
         }
     }

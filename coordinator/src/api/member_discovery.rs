@@ -15,7 +15,7 @@ pub(crate) async fn announce_members(
     request: Request,
     next: Next,
 ) -> Response {
-    if request.uri().path().starts_with("/sterna.v1.Raft/") {
+    if request.uri().path().starts_with("/sterna.cluster.v1.Raft/") {
         return next.run(request).await;
     }
     let before = consensus.members();

@@ -5,7 +5,7 @@
 
 use common::base::error_code::{Code, Failure};
 use common::base::id::JobUid;
-use common::spec::job::{JobPurpose, JobSpec, JobSpecExtension};
+use common::spec::job::{JobPurpose, JobSpec};
 use common::transform::expression;
 use tonic::{Code as Grpc, Status};
 
@@ -59,32 +59,24 @@ pub fn admit_spec(json: &[u8]) -> Result<Box<JobSpec>, Status> {
     Ok(spec)
 }
 
-/// Decodes and validates the further options of a submitted job.
-pub(super) fn admit_extension(json: &[u8]) -> Result<JobSpecExtension, Status> {
-    let extension: JobSpecExtension = proto::from_json("spec", json)
-        .map_err(|error| invalid_request(Code::Usage, error.to_string()))?;
+/// Validates the inputs of a submitted job's run.
+fn admit_inputs(spec: &JobSpec) -> Result<(), Status> {
     // Workers use the uid in SQL statements.
-    let mut uids = extension
-        .opposite_job
-        .iter()
-        .chain(&extension.streaming_job);
+    let mut uids = spec.opposite_job.iter().chain(&spec.streaming_job);
     let what = if uids.any(|uid| JobUid::parse(&uid.0).is_none()) {
         "a job uid must consist of 32 hexadecimal digits"
-    } else if extension
-        .group
-        .iter()
-        .any(|it| it.index >= it.members.len())
-    {
+    } else if spec.group.iter().any(|it| it.index >= it.members.len()) {
         "the job's group has no member at its index"
     } else {
-        return Ok(extension);
+        return Ok(());
     };
     Err(invalid_request(Code::Usage, what.to_owned()))
 }
 
-/// Rejects a new migration that claims earlier source failovers. A verification or repair inherits
-/// the count from the job whose positions it reads.
+/// Validates what only a submission can set. A new migration has had no source failover, whereas a
+/// verification or repair inherits the count from the job whose positions it reads.
 pub fn admit_submission(spec: &JobSpec) -> Result<(), Status> {
+    admit_inputs(spec)?;
     if spec.source_failovers == 0 || !spec.purpose.is_migration() {
         return Ok(());
     }

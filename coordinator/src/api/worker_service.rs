@@ -1,28 +1,28 @@
-//! The gRPC service for workers: receives their reports, streams directives back, and serves job
-//! contexts.
+//! The gRPC service for workers: receives their reports, streams directives back, and carries
+//! catalogs and plans in pages.
 //!
 //! It only relays messages to and from the leader loop. Only the latest directives are kept, so a
-//! slow worker causes no buffering.
+//! slow worker causes no buffering. A plan page is copied and encoded when the worker is ready for
+//! it, outside the state lock.
 
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use common::base::id::{JobId, JobUid, TableNo};
-use common::base::limits::MESSAGE_BYTES_MAX;
-use common::plan::Plan;
-use common::protocol::messages::{JobContext, WorkerReport};
-use control::state::Job;
+use common::base::id::{JobId, TableNo};
+use common::plan::pagination::{all_pages, table_pages};
+use common::protocol::lease::Lease;
+use common::protocol::messages::WorkerReport;
+use control::state::{Command, Job, State};
 use futures::{Stream, stream};
-use proto::v1;
-use proto::v1::worker_client::WorkerClient;
+use proto::{ConvertError, v1};
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::leader_forwarding::LeaderRouter;
+use super::admin_service::{PageStream, page_stream};
 use crate::leader::worker_sessions::{SessionEvent, SessionId};
 use crate::raft::RaftRole;
 use crate::shared_context::{CoordinatorContext, no_leader, no_such_job};
@@ -33,10 +33,9 @@ const ATTACH_DEADLINE: Duration = Duration::from_secs(3);
 
 type DirectivesStream = Pin<Box<dyn Stream<Item = Result<v1::Directives, Status>> + Send>>;
 
-/// Implements `sterna.v1.Worker`.
+/// Implements `sterna.cluster.v1.Worker`.
 pub(crate) struct WorkerService {
     shared: CoordinatorContext,
-    router: LeaderRouter,
     inbox: mpsc::Sender<SessionEvent>,
     next_session_no: AtomicU64,
 }
@@ -44,17 +43,40 @@ pub(crate) struct WorkerService {
 impl WorkerService {
     pub fn new(shared: CoordinatorContext, inbox: mpsc::Sender<SessionEvent>) -> WorkerService {
         WorkerService {
-            router: LeaderRouter::new(shared.clone()),
             shared,
             inbox,
             next_session_no: AtomicU64::new(1),
         }
+    }
+
+    /// Reads a job from the local state. Only a confirmed leader reports that it does not exist.
+    async fn read_job<T>(
+        &self,
+        id: u64,
+        uid: &str,
+        read: fn(&State, &Job) -> T,
+    ) -> Result<T, Status> {
+        let find = |state: &State| {
+            state
+                .job(JobId(id))
+                .filter(|job| job.uid.0 == uid)
+                .map(|job| read(state, job))
+        };
+        if let Some(found) = self.shared.consensus.with_state(find) {
+            return Ok(found);
+        }
+        self.shared.confirm_leadership().await?;
+        self.shared
+            .consensus
+            .with_state(find)
+            .ok_or_else(|| no_such_job(uid))
     }
 }
 
 #[tonic::async_trait]
 impl v1::worker_server::Worker for WorkerService {
     type AttendStream = DirectivesStream;
+    type FetchPlanStream = PageStream;
 
     async fn attend(
         &self,
@@ -89,72 +111,60 @@ impl v1::worker_server::Worker for WorkerService {
         Ok(Response::new(Box::pin(stream)))
     }
 
+    async fn upload_catalog_page(
+        &self,
+        request: Request<v1::UploadCatalogPageRequest>,
+    ) -> Result<Response<v1::Empty>, Status> {
+        let request = request.into_inner();
+        let lease = Lease::try_from(request.lease.ok_or(ConvertError::Missing("lease"))?)?;
+        self.read_job(lease.job.0, &request.job_uid, |_, _| ())
+            .await?;
+        let (index, page) = (request.index, proto::from_json("page", &request.page)?);
+        self.shared
+            .propose(Command::StageCatalogPage { lease, index, page })
+            .await?;
+        Ok(Response::new(v1::Empty {}))
+    }
+
     async fn fetch_job(
         &self,
         request: Request<v1::FetchJobRequest>,
     ) -> Result<Response<v1::FetchJobReply>, Status> {
-        // A plan does not change once it exists, so any coordinator that has it can respond.
-        if let Some(context) = find_job_context(&self.shared, request.get_ref())
-            && context.plan.is_some()
-        {
-            return Ok(job_context_reply(&context));
-        }
-        let local = |message: v1::FetchJobRequest| async move {
-            if let Some(context) = find_job_context(&self.shared, &message) {
-                return Ok(job_context_reply(&context));
-            }
-            self.shared.confirm_leadership().await?;
-            find_job_context(&self.shared, &message)
-                .map(|context| job_context_reply(&context))
-                .ok_or_else(|| no_such_job(&message.job_uid))
-        };
-        let forward = |channel, request| async move {
-            let client = WorkerClient::new(channel);
-            let mut client = client
-                .max_decoding_message_size(MESSAGE_BYTES_MAX)
-                .max_encoding_message_size(MESSAGE_BYTES_MAX);
-            client.fetch_job(request).await
-        };
-        self.router.dispatch(request, local, forward).await
+        let request = request.into_inner();
+        let context = self
+            .read_job(request.job, &request.job_uid, State::job_context)
+            .await?;
+        Ok(Response::new(v1::FetchJobReply {
+            context: proto::to_json(&context),
+        }))
     }
-}
 
-fn find_job_context(
-    shared: &CoordinatorContext,
-    request: &v1::FetchJobRequest,
-) -> Option<JobContext> {
-    let uid = JobUid::parse(&request.job_uid)?;
-    let (mut context, plan) = shared.consensus.with_state(|state| {
-        let job = state.job(JobId(request.job)).filter(|job| job.uid == uid)?;
-        Some((job_header(job), job.plan.clone()))
-    })?;
-    context.plan = plan.as_deref().map(Plan::without_bounds);
-    Some(context)
-}
-
-/// Returns the context of a job with only the header of its plan.
-pub(super) fn job_header(job: &Job) -> JobContext {
-    JobContext {
-        uid: job.uid.clone(),
-        revision: job.revision,
-        spec: job.spec.redacted(),
-        plan: job.plan.as_deref().map(Plan::header),
-        partitions: (0..job.totals.len() as u32)
-            .map(|table| {
-                let (first, end) = job.planned_of(TableNo(table));
-                end - first
+    async fn fetch_plan(
+        &self,
+        request: Request<v1::FetchPlanRequest>,
+    ) -> Result<Response<PageStream>, Status> {
+        let request = request.into_inner();
+        let (revision, plan) = self
+            .read_job(request.job, &request.job_uid, |_, job| {
+                (job.revision, job.plan.clone())
             })
-            .collect(),
-        servers: job.expected_servers(),
-        committed_partitions: (job.committed() as usize == job.partitions().len())
-            .then(|| job.ledger_rows()),
+            .await?;
+        let Some(plan) = plan.filter(|_| revision == request.revision) else {
+            return Err(Status::aborted(format!(
+                "the job has no plan of revision {}",
+                request.revision
+            )));
+        };
+        if request.tables.is_empty() {
+            return Ok(page_stream(
+                all_pages(plan).map(|page| proto::to_json(&page)),
+            ));
+        }
+        let tables = request.tables.into_iter().map(TableNo).collect();
+        Ok(page_stream(
+            table_pages(plan, tables).map(|page| proto::to_json(&page)),
+        ))
     }
-}
-
-fn job_context_reply(context: &JobContext) -> Response<v1::FetchJobReply> {
-    Response::new(v1::FetchJobReply {
-        context: proto::to_json(context),
-    })
 }
 
 /// Returns a "not the leader" error that carries the leader's address, if known.
@@ -192,23 +202,15 @@ impl ReportReceiver {
                 }
                 message = reports.message() => message,
             };
-            let read = |message: v1::Report| {
-                let throttle = message.obeyed()?.zip(Some(Box::new(message.extension()?)));
-                WorkerReport::try_from(message).map(|report| (Box::new(report), throttle))
-            };
-            let (report, throttle) = match message.map(|message| message.map(read)) {
-                Ok(Some(Ok(read))) => read,
+            let report = match message.map(|message| message.map(WorkerReport::try_from)) {
+                Ok(Some(Ok(report))) => Box::new(report),
                 Ok(Some(Err(error))) => {
                     tracing::warn!(%error, "cannot decode a worker report");
                     break;
                 }
                 Ok(None) | Err(_) => break,
             };
-            let event = SessionEvent::Report {
-                session,
-                report,
-                throttle,
-            };
+            let event = SessionEvent::Report { session, report };
             tokio::select! {
                 () = self.shared.stop.cancelled() => break,
                 sent = self.inbox.send(event) => if sent.is_err() { break },

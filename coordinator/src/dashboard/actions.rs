@@ -7,7 +7,7 @@ use common::base::shell_quoting::shell_word;
 use common::cutover::Side;
 use common::cutover::reverse_replication_plan::verification_spec;
 use common::protocol::table_sync::SyncRequest;
-use common::spec::job::{JobSpec, JobSpecExtension, exact_pattern};
+use common::spec::job::{JobSpec, exact_pattern};
 use common::spec::job_file::{
     ConfigEntry, ConfigNode, ConfigValue, FileProblem, merge_tree, read_throttle, remove_key,
     throttle_to_tree,
@@ -19,8 +19,6 @@ use control::status::verification_job::{
 };
 use proto::v1;
 use proto::v1::admin_server::Admin;
-use proto::v1::jobs_server::Jobs;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tonic::Status;
 
@@ -201,8 +199,9 @@ impl Dashboard {
             JobAction::Resync { .. } => {
                 let request = request_as(
                     caller,
-                    v1::ResyncJobRequest {
+                    v1::JobRequest {
                         job: job.to_owned(),
+                        options: Vec::new(),
                     },
                 );
                 return self.admin.resync_job(request).await.map(drop);
@@ -223,11 +222,7 @@ impl Dashboard {
         self.admin.cut_over(request).await.map(drop)
     }
 
-    async fn read_spec<T: DeserializeOwned>(
-        &self,
-        caller: &Caller,
-        job: &str,
-    ) -> Result<T, Status> {
+    async fn read_spec(&self, caller: &Caller, job: &str) -> Result<JobSpec, Status> {
         let request = request_as(
             caller,
             v1::GetJobRequest {
@@ -272,7 +267,7 @@ impl Dashboard {
         let reverse = reverse_job_name(&migration.status).map_err(refusal)?;
         let name = reverse.unwrap_or(job);
         let stream: Box<JobSummary> = self.read(caller, Query::Job(name.to_owned())).await?;
-        let mut spec: JobSpec = self.read_spec(caller, name).await?;
+        let mut spec = self.read_spec(caller, name).await?;
         if !spec.purpose.is_migration() {
             return Err(invalid_request(
                 Code::Usage,
@@ -294,16 +289,15 @@ impl Dashboard {
             .jobs
             .iter()
             .any(|it| it.job == spec.name && !it.phase.is_ended());
-        if is_running && self.read_spec::<JobSpec>(caller, &spec.name).await? == spec {
+        if is_running && self.read_spec(caller, &spec.name).await? == spec {
             return Ok(());
         }
         spec.name = verify_job_name(job, last + 1);
-        let extension: JobSpecExtension = self.read_spec(caller, name).await?;
         let request = v1::SubmitJobRequest {
-            spec: proto::to_extended_json(&spec, &extension),
+            spec: proto::to_json(&spec),
             uid: uuid::Uuid::now_v7().simple().to_string(),
         };
-        self.jobs
+        self.admin
             .submit_job(request_as(caller, request))
             .await
             .map(drop)
@@ -320,7 +314,7 @@ impl Dashboard {
         let sync = SyncRequest::new(vec![whole], Vec::new(), Default::default());
         let (job, options) = (job.to_owned(), proto::to_json(&sync));
         let request = request_as(caller, v1::JobRequest { job, options });
-        self.jobs.sync_tables(request).await.map(drop)
+        self.admin.sync_tables(request).await.map(drop)
     }
 
     async fn set_rate_limits(
@@ -329,10 +323,7 @@ impl Dashboard {
         job: &str,
         limits: Vec<(&str, &str)>,
     ) -> Result<(), Status> {
-        let (known, job) = (
-            self.read_spec::<JobSpec>(caller, job).await?,
-            job.to_owned(),
-        );
+        let (known, job) = (self.read_spec(caller, job).await?, job.to_owned());
         let mut tree = throttle_to_tree(&known.throttle);
         for (key, value) in limits {
             let path = ["throttle", "max_rate", key].map(str::to_owned);

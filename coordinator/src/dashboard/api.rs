@@ -71,7 +71,7 @@ impl IntoResponse for ApiError {
 
 impl From<Status> for ApiError {
     fn from(status: Status) -> ApiError {
-        // Without a failure, the leader was unreachable or is an older version.
+        // Without a failure, the leader was unreachable.
         let what = format!("the leader did not answer: {}", status.message());
         ApiError(proto::failure_from_status(&status).unwrap_or(Failure::new(Code::NoLeader, what)))
     }

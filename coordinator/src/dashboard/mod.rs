@@ -23,7 +23,7 @@ use axum::middleware::{from_fn_with_state, map_response};
 use common::access::{Caller, Role, hash_token};
 use control::state::Phase;
 use proto::v1;
-use proto::v1::operator_server::Operator;
+use proto::v1::admin_server::Admin;
 use serde::de::DeserializeOwned;
 use tonic::{Request, Response, Status};
 
@@ -35,15 +35,11 @@ use self::resources::JobResource;
 use crate::AccessConfig;
 use crate::api::admin_service::AdminService;
 use crate::api::group_requests::jobs_named;
-use crate::api::jobs_service::JobsService;
-use crate::api::operator_service::OperatorService;
 use crate::shared_context::{CoordinatorContext, no_such_job};
 
 pub(crate) struct Dashboard {
     shared: CoordinatorContext,
     admin: AdminService,
-    operator: OperatorService,
-    jobs: JobsService,
     /// This coordinator's gRPC address, for the commands that the pages show.
     address: String,
     history: Mutex<History>,
@@ -61,8 +57,6 @@ impl Dashboard {
         let own = own.map(|(host, _)| host.to_owned());
         let dashboard = Arc::new(Dashboard {
             admin: AdminService::new(shared.clone()),
-            operator: OperatorService::new(shared.clone()),
-            jobs: JobsService::new(shared.clone()),
             address: addresses[0].to_owned(),
             history: Mutex::default(),
             plaintext: Arc::new(PlaintextAccess {
@@ -102,7 +96,7 @@ impl Dashboard {
     async fn read<T: DeserializeOwned>(&self, caller: &Caller, query: Query) -> Result<T, Status> {
         let json = proto::to_json(&query);
         let request = request_as(caller, v1::DashboardQuery { json });
-        decode(self.operator.read_dashboard(request).await)
+        decode(self.admin.read_dashboard(request).await)
     }
 
     fn history(&self) -> MutexGuard<'_, History> {

@@ -16,7 +16,8 @@ use control::scheduling::cutover_decisions::check_lag;
 use control::state::{Event, EventKind, Intent, Job, Phase, State};
 use control::status::completion::{describe_cleanup, describe_dropped_tables};
 use control::status::progress::{mean_row_bytes, total_progress};
-use control::status::{self, FollowStatus, JobStatus, JobStatusExtension, StepKind, StepProgress};
+use control::status::{self, FollowStatus, JobStatus, StepKind, StepProgress};
+use control::status::{OvercommitStatus, QueueStatus};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tonic::Status;
@@ -51,7 +52,7 @@ pub fn answer(shared: &CoordinatorContext, query: &Query) -> Result<Vec<u8>, Sta
     shared.consensus.with_state(|state| {
         shared.with_view(|view| {
             let find = |name: &str| state.job_named(name).ok_or_else(|| no_such_job(name));
-            let group = |name: &str| status::group_status(state, name, view).map(|(it, _)| it);
+            let group = |name: &str| status::group_status(state, name, view);
             let has_no_plan = |name: &str| {
                 state.retired_job(name).is_some()
                     || !state.group_members(name).is_empty()
@@ -75,8 +76,8 @@ pub fn answer(shared: &CoordinatorContext, query: &Query) -> Result<Vec<u8>, Sta
                 },
                 Query::Tables(name, filter) => {
                     let status = group(name).map_or_else(|| status(name), Ok)?;
-                    let states = JobStatusExtension::from_view(state, status.id, view);
-                    let mut page = table_page(state, &status, &states, filter);
+                    let status = status.with_details(state, view);
+                    let mut page = table_page(state, &status, filter);
                     page.context.is_unreported = replication(state, view, status.id)
                         .is_some_and(|it| it.lag_bytes.is_none());
                     proto::to_json(&page)
@@ -101,7 +102,7 @@ pub fn answer(shared: &CoordinatorContext, query: &Query) -> Result<Vec<u8>, Sta
 pub type PolicyErrors = BTreeMap<String, String>;
 
 fn policy_errors(state: &State, view: &ClusterView) -> PolicyErrors {
-    let errors = view.report_extensions().iter().filter_map(|(id, report)| {
+    let errors = view.observations().iter().filter_map(|(id, report)| {
         Some((
             state.worker(*id)?.hello.name.clone(),
             report.policy_error.clone()?,
@@ -196,14 +197,39 @@ pub struct JobSummary {
     pub sync: Option<SyncOutcome>,
     /// What completing the job would remove.
     pub completion_effect: Option<String>,
-    /// The further keys of the status that only the leader knows.
-    #[serde(default)]
-    pub details: Box<JobStatusExtension>,
+    pub details: Box<JobActivity>,
     /// For a group, its members.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub members: Vec<JobSummary>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cancelled_member: Option<String>,
+}
+
+/// The fields of a detailed [`JobStatus`] that are cheap enough to compute for every listed job.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct JobActivity {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub queued: Option<QueueStatus>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub overcommitted: Option<OvercommitStatus>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub steps: Vec<StepProgress>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub retained_log_bytes: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub group: Option<String>,
+}
+
+fn activity(state: &State, view: &ClusterView, id: JobId) -> JobActivity {
+    let job = state.job(id);
+    JobActivity {
+        queued: status::queue_status(state, id, view),
+        overcommitted: status::overcommit_status(state, id),
+        steps: job.map_or_else(Vec::new, |job| status::step_progress(id, job, Some(view))),
+        retained_log_bytes: status::retained_log_bytes(state, view, id),
+        group: job.and_then(Job::group).map(|group| group.name.clone()),
+    }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -299,7 +325,7 @@ fn summarize(state: &State, view: &ClusterView, mut status: JobStatus) -> JobSum
         Phase::CutOver => Some(describe_cleanup(&status, false)),
         _ => describe_dropped_tables(&status),
     };
-    let details = Box::new(JobStatusExtension::default().with_progress(state, status.id, view));
+    let details = Box::new(activity(state, view, status.id));
     let omissions = state
         .job(status.id)
         .map_or_else(Vec::new, |job| job.inventory().describe_omissions());
@@ -340,9 +366,10 @@ fn summarize(state: &State, view: &ClusterView, mut status: JobStatus) -> JobSum
 }
 
 fn summarize_group(state: &State, view: &ClusterView, name: &str) -> Option<JobSummary> {
-    let (merged, extension) = status::group_status(state, name, view)?;
-    let members = status::member_statuses(state, name, view).into_iter();
-    let members = Vec::from_iter(members.map(|it| summarize(state, view, it)));
+    let detailed = status::group_status(state, name, view)?;
+    let members = status::member_statuses(state, name, view);
+    let merged = status::merge_statuses(name, &members);
+    let members = Vec::from_iter(members.into_iter().map(|it| summarize(state, view, it)));
     let progress = || members.iter().map(|it| it.progress);
     let mut group = summarize(state, view, merged);
     let total = &mut group.progress;
@@ -369,7 +396,7 @@ fn summarize_group(state: &State, view: &ClusterView, name: &str) -> Option<JobS
     group.differences_found_by = members
         .iter()
         .find_map(|it| it.differences_found_by.clone());
-    group.omissions = extension.inventory.describe_omissions();
+    group.omissions = detailed.inventory.describe_omissions();
     group.is_replicating = members.iter().all(|it| it.is_replicating);
     let verifications: Option<Vec<Verification>> =
         members.iter().map(|it| it.verification.clone()).collect();
@@ -378,7 +405,7 @@ fn summarize_group(state: &State, view: &ClusterView, name: &str) -> Option<JobS
         .flatten()
         .max_by_key(|it| (it.has_differences, it.exit_code != Some(0), it.is_partial));
     group.sync = None;
-    group.details.steps = extension.steps;
+    group.details.steps = detailed.steps;
     let cancelled = members
         .iter()
         .find(|it| it.status.phase == Phase::Cancelled);

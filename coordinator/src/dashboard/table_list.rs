@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use common::verify::TableVerdict;
 use control::state::{Intent, Job, Phase, State};
 use control::status::progress::{is_copied, table_progress};
-use control::status::{self, JobStatus, JobStatusExtension, TableStateStatus, TableStatus};
+use control::status::{self, JobStatus, TableStateStatus, TableStatus};
 use serde::{Deserialize, Serialize};
 
 use super::paging::{PageFilter, Paging, matches_search};
@@ -146,12 +146,12 @@ pub fn is_switching(status: &JobStatus) -> bool {
         .any(|it| !it.step.is_over() && !it.dry_run)
 }
 
-fn table_context(state: &State, status: &JobStatus, states: &JobStatusExtension) -> TableContext {
+fn table_context(state: &State, status: &JobStatus) -> TableContext {
     let stream = state.stream_of(status.id);
     let is_own = |job: &Job| job.spec.reload.is_none() && job.spec.reverse.is_none();
     let is_replicating = is_replicating(state, status);
     let is_copied = status.partitions.committed == status.partitions.total;
-    let is_counted = states.table_states.values().any(|it| it.changes.is_some());
+    let is_counted = status.table_states.values().any(|it| it.changes.is_some());
     TableContext {
         is_live: is_replicating || matches!(status.phase, Phase::Following | Phase::CutOver),
         job: status.job.clone(),
@@ -162,7 +162,7 @@ fn table_context(state: &State, status: &JobStatus, states: &JobStatusExtension)
         can_rewrite: is_replicating
             && !is_switching(status)
             && state.job(status.id).is_some_and(is_own),
-        unattributed_changes: states.unattributed_changes,
+        unattributed_changes: status.unattributed_changes,
         new_tables: BTreeMap::new(),
     }
 }
@@ -175,13 +175,8 @@ fn differences_by_table(comparison: &Job) -> BTreeMap<String, u64> {
         .collect()
 }
 
-pub fn table_page(
-    state: &State,
-    status: &JobStatus,
-    states: &JobStatusExtension,
-    filter: &PageFilter,
-) -> TablePage {
-    let mut context = table_context(state, status, states);
+pub fn table_page(state: &State, status: &JobStatus, filter: &PageFilter) -> TablePage {
+    let mut context = table_context(state, status);
     let job = state.job(status.id);
     let differences = match known_differences(state, status) {
         Some((_, tables)) => tables,
@@ -200,11 +195,11 @@ pub fn table_page(
     let mut rows = Vec::from_iter(status.tables.iter().enumerate().map(|(at, table)| {
         let verdict = status.verify.as_ref().and_then(|it| it.tables.get(at));
         let (state, percent) = copy_progress(table, verdict);
-        let name = states.active_name(status, table);
+        let name = status.active_name(table);
         TableRow {
             state,
             percent,
-            replication: states.table_states.get(name).filter(is_shown).cloned(),
+            replication: status.table_states.get(name).filter(is_shown).cloned(),
             active_name: name.to_owned(),
             rows_differing: differences
                 .get(name)
@@ -229,7 +224,7 @@ pub fn table_page(
     });
     let planned = BTreeSet::from_iter(rows.iter().map(|row| row.active_name.clone()));
     let (paging, tables) = filter.select(rows, |row| row.table.name.clone());
-    let new = states.table_states.iter().filter(|&(name, _)| {
+    let new = status.table_states.iter().filter(|&(name, _)| {
         paging.offset == 0
             && !planned.contains(name)
             && matches_search(&filter.search, || name.clone())

@@ -11,10 +11,7 @@ use std::time::Duration;
 use common::base::id::{Millis, WorkerId};
 use common::base::limits::Limits;
 use common::protocol::lease::Lease;
-use common::protocol::messages::WorkerHello;
-use common::protocol::messages::{Directives, WorkerReport};
-use common::protocol::session_extension::{ClusterMembers, DirectivesExtension, ReportExtension};
-use common::throttle::{ThrottleDirectives, ThrottleReport};
+use common::protocol::messages::{ClusterMembers, Directives, WorkerHello, WorkerReport};
 use control::scheduling::cluster_observations::{ClusterView, WorkerView};
 use control::scheduling::failure_detector::{FailureDetector, WorkerHealth};
 use control::scheduling::{placement, two_phase_commit};
@@ -46,8 +43,6 @@ pub(crate) enum SessionEvent {
     Report {
         session: SessionId,
         report: Box<WorkerReport>,
-        /// The worker's throttle report and its extension. `None` for workers of older versions.
-        throttle: Option<(ThrottleReport, Box<ReportExtension>)>,
     },
     Disconnected {
         session: SessionId,
@@ -69,8 +64,8 @@ struct WorkerSession {
 /// A summary of a worker's directives, used to detect changes without building the full message.
 struct DirectivesSummary {
     units: Vec<(Lease, bool)>,
-    throttle: ThrottleDirectives,
-    extension: DirectivesExtension,
+    /// The directives without their work units and acknowledgement.
+    settings: Directives,
 }
 
 /// Directives that are ready to be sent to one session.
@@ -87,7 +82,6 @@ pub(crate) struct LeaderState {
     /// The latest unprocessed report of each session. Reports carry the complete state, so a new
     /// one replaces earlier ones.
     unread: BTreeMap<SessionId, Box<WorkerReport>>,
-    throttle_reports: BTreeMap<SessionId, (ThrottleReport, Box<ReportExtension>)>,
     detector: FailureDetector,
     /// Workers that shut down cleanly. Their work can be reassigned without waiting for leases to
     /// expire.
@@ -103,7 +97,6 @@ impl LeaderState {
             term,
             sessions: BTreeMap::new(),
             unread: BTreeMap::new(),
-            throttle_reports: BTreeMap::new(),
             detector: FailureDetector::default(),
             stopped_workers: Vec::new(),
             duplicate_workers: BTreeSet::new(),
@@ -127,14 +120,8 @@ impl LeaderState {
                 };
                 self.sessions.insert(session, fresh);
             }
-            SessionEvent::Report {
-                session,
-                report,
-                throttle,
-            } if self.sessions.contains_key(&session) => {
+            SessionEvent::Report { session, report } if self.sessions.contains_key(&session) => {
                 self.unread.insert(session, report);
-                self.throttle_reports
-                    .extend(throttle.map(|throttle| (session, throttle)));
             }
             SessionEvent::Disconnected { session } => self.close_session(session, now),
             SessionEvent::Connected { .. } | SessionEvent::Report { .. } => {}
@@ -143,7 +130,6 @@ impl LeaderState {
 
     fn close_session(&mut self, id: SessionId, now: Millis) {
         let unread = self.unread.remove(&id);
-        self.throttle_reports.remove(&id);
         let Some(closed) = self.sessions.remove(&id) else {
             return;
         };
@@ -182,7 +168,7 @@ impl LeaderState {
             }
             commands.extend(two_phase_commit::commands_from_report(state, &report));
             match known {
-                Some(worker) => self.record_report(id, worker, &report, view, now),
+                Some(worker) => self.record_report(id, worker, *report, view, now),
                 // Keep the report, and process the rest of it in the tick after the worker is
                 // registered.
                 None => {
@@ -225,7 +211,7 @@ impl LeaderState {
         &mut self,
         id: SessionId,
         worker: WorkerId,
-        report: &WorkerReport,
+        report: WorkerReport,
         view: &mut ClusterView,
         now: Millis,
     ) {
@@ -233,14 +219,12 @@ impl LeaderState {
         if let Some(session) = self.sessions.get_mut(&id) {
             session.hello = Some(report.hello.clone());
             session.worker = Some(worker);
-            session.stopping = is_clean_shutdown(report);
+            session.stopping = is_clean_shutdown(&report);
             session.acked_seq = report.seq;
         }
-        if let Some((throttle, extension)) = self.throttle_reports.remove(&id) {
-            view.throttles.hear(now, worker, throttle);
-            view.record_extension(worker, *extension);
-        }
-        view.see(worker, report);
+        view.see(worker, &report);
+        view.throttles.hear(now, worker, report.throttle);
+        view.record_observations(worker, report.observations);
     }
 
     /// Updates the health of every registered worker, and removes unregistered workers from the
@@ -281,12 +265,15 @@ impl LeaderState {
     ) -> Vec<PendingDirectives> {
         let now = Instant::now();
         view.throttles.decide(state, self.term, time);
-        let mut extension = DirectivesExtension {
+        let mut settings = Directives {
+            term: self.term,
+            self_stop_ms: limits.self_stop_ms(),
+            keep_ms: limits.keep_ms(),
             job_resources: placement::job_resources(state),
             shared_servers: view.throttles.shared_servers(state),
             deferred_checkpoints: state.deferred_checkpoints(),
-            coordinators: Some(coordinators.clone()),
-            ..DirectivesExtension::default()
+            coordinators: coordinators.clone(),
+            ..Directives::default()
         };
         let mut due = Vec::new();
         for (id, session) in &mut self.sessions {
@@ -298,22 +285,20 @@ impl LeaderState {
                 session.worker = None;
                 continue;
             }
-            extension.logs_to_measure = control::status::logs_to_measure(state, view, worker);
+            settings.worker = worker;
+            settings.logs_to_measure = control::status::logs_to_measure(state, view, worker);
             let units = control::scheduling::directives::directive_summary(state, worker);
-            let throttle = view.throttles.orders(state, worker);
+            settings.throttle = view.throttles.orders(state, worker);
             if let Some((at, sent)) = &session.sent
-                && (&sent.units, &sent.throttle, &sent.extension) == (&units, &throttle, &extension)
+                && (&sent.units, &sent.settings) == (&units, &settings)
                 && now.duration_since(*at) < HEARTBEAT_INTERVAL
             {
                 continue;
             }
             let directives = Directives {
-                term: self.term,
-                worker,
                 wanted: control::scheduling::directives::worker_directives(state, worker),
-                self_stop_ms: limits.self_stop_ms(),
                 heard: session.acked_seq,
-                keep_ms: limits.keep_ms(),
+                ..settings.clone()
             };
             let resource = |job| match state.job(job) {
                 Some(job) => job.spec.target.url.clone(),
@@ -322,11 +307,10 @@ impl LeaderState {
             let directives = v1::Directives::pack(directives, resource);
             due.push(PendingDirectives {
                 session: *id,
-                directives: Arc::new(directives.with_extension(&throttle, &extension)),
+                directives: Arc::new(directives),
                 summary: DirectivesSummary {
                     units,
-                    throttle,
-                    extension: extension.clone(),
+                    settings: settings.clone(),
                 },
             });
         }

@@ -4,16 +4,15 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use common::protocol::session_extension::ClusterMembers;
+use common::protocol::messages::ClusterMembers;
 use futures::future::join_all;
 use openraft::{ChangeMembers, ServerState};
-use proto::v1::{IdentifyReply, IdentifyRequest};
+use proto::transport::version_mismatch;
+use proto::v1::IdentifyReply;
 use serde::{Deserialize, Serialize};
 
 use super::rpc_client::with_deadline;
-use super::timeouts::{
-    CATCH_UP_DEADLINE, IDENTIFY_DEADLINE, MEMBERSHIP_DEADLINE, TRANSFER_DEADLINE,
-};
+use super::timeouts::{CATCH_UP_DEADLINE, MEMBERSHIP_DEADLINE, TRANSFER_DEADLINE};
 use super::types_and_encoding::{Metrics, Peer, Raft, node_id_from_name};
 use super::{Consensus, ProposeError};
 
@@ -135,7 +134,9 @@ impl Consensus {
         metrics: &Metrics,
     ) -> PeerStatus {
         let reply = self
-            .identify_peer(&peer)
+            .inner
+            .network
+            .identify(&peer.address)
             .await
             .filter(|reply| reply.id == id);
         if reply.is_some() {
@@ -164,17 +165,6 @@ impl Consensus {
             last_contact_ms: silence.and_then(|time| u64::try_from(time.as_millis()).ok()),
             version: reply.version,
         }
-    }
-
-    async fn identify_peer(&self, peer: &Peer) -> Option<IdentifyReply> {
-        let me = self.inner.network.local_peer();
-        let request = IdentifyRequest {
-            name: me.name.clone(),
-            address: me.address.clone(),
-        };
-        let mut client = self.inner.network.client(&peer.address).ok()?;
-        let reply = with_deadline(IDENTIFY_DEADLINE, client.identify(request)).await;
-        Some(reply.ok()?.into_inner())
     }
 
     /// Adds a member and, unless `learner` is set, promotes it to voter once it has caught up.
@@ -230,9 +220,11 @@ impl Consensus {
 
     /// Checks that the coordinator at the address of `peer` can join this cluster under that name.
     async fn check_candidate(&self, peer: &Peer) -> Result<(), ProposeError> {
-        let Some(reply) = self.identify_peer(peer).await else {
-            return Err(refused(format!("coordinator {peer} does not respond")));
-        };
+        let reply = self.inner.network.request_identity(&peer.address).await;
+        let reply = reply.map_err(|status| match version_mismatch(&status) {
+            Some(failure) => refused(format!("coordinator {peer} cannot join: {failure}")),
+            None => refused(format!("coordinator {peer} does not respond")),
+        })?;
         if reply.name != peer.name {
             return Err(refused(format!(
                 "the coordinator at {} is named {}, which is not the specified name",

@@ -213,12 +213,7 @@ impl Consensus {
         } else {
             timeouts::rank(&config.name, names)
         };
-        let franchise = Arc::new(VoteEligibility::new(
-            stores.log.clone(),
-            empty,
-            &config.join,
-            &config.advertise,
-        )?);
+        let franchise = Arc::new(VoteEligibility::new(stores.log.clone(), empty)?);
         franchise
             .detect_copy(membership.voter_ids().count())
             .await?;

@@ -15,6 +15,7 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RaftNetwork, RaftNetworkFactory};
+use proto::transport::log_version_mismatch;
 use proto::v1::raft_client::RaftClient;
 use proto::v1::{IdentifyReply, IdentifyRequest, RaftMessage, SnapshotChunk};
 use serde::Serialize;
@@ -43,9 +44,12 @@ pub(crate) type VoterSets = Vec<Vec<String>>;
 /// gRPC metadata key in which a leader sends its [`VoterSets`], as JSON.
 const VOTERS_KEY: &str = "sterna-voters-bin";
 
-/// Returns the voters that a leader's request names. A leader of an older version names none.
-pub(crate) fn voters_in(metadata: &MetadataMap) -> Option<VoterSets> {
-    proto::from_json("voters", &metadata.get_bin(VOTERS_KEY)?.to_bytes().ok()?).ok()
+/// Returns the voters that a leader's request names.
+pub(crate) fn voters_in(metadata: &MetadataMap) -> VoterSets {
+    let json = metadata
+        .get_bin(VOTERS_KEY)
+        .and_then(|value| value.to_bytes().ok());
+    proto::from_json("voters", &json.unwrap_or_default()).unwrap_or_default()
 }
 
 /// This coordinator's identity and its channels to other coordinators. Clones share the same state.
@@ -196,14 +200,20 @@ impl PeerNetwork {
     /// Returns the identity and Raft status of the coordinator at `address`, or `None` if it does
     /// not respond.
     pub(crate) async fn identify(&self, address: &str) -> Option<IdentifyReply> {
+        let reply = self.request_identity(address).await.ok()?;
+        (reply.id == node_id_from_name(&reply.name)).then_some(reply)
+    }
+
+    pub(crate) async fn request_identity(&self, address: &str) -> Result<IdentifyReply, Status> {
         let request = IdentifyRequest {
             name: self.local_peer().name.clone(),
             address: self.local_peer().address.clone(),
         };
-        let mut client = self.client(address).ok()?;
+        let mut client = self.client(address)?;
         let reply = with_deadline(IDENTIFY_DEADLINE, client.identify(request)).await;
-        let reply = reply.ok()?.into_inner();
-        (reply.id == node_id_from_name(&reply.name)).then_some(reply)
+        Ok(reply
+            .inspect_err(|status| log_version_mismatch(address, status))?
+            .into_inner())
     }
 
     pub(crate) fn message<T: Serialize>(&self, target: u64, body: &T) -> RaftMessage {
@@ -228,7 +238,8 @@ fn endpoint(address: &str) -> Result<Endpoint, Status> {
 
 /// Converts a gRPC error for openraft, which retries a timeout immediately and backs off from an
 /// unreachable member.
-fn to_rpc_error(status: &Status) -> RpcFailure {
+fn to_rpc_error(address: &str, status: &Status) -> RpcFailure {
+    log_version_mismatch(address, status);
     match status.code() {
         Code::DeadlineExceeded => RPCError::Network(NetworkError::new(status)),
         _ => RPCError::Unreachable(Unreachable::new(status)),
@@ -376,7 +387,7 @@ impl RaftNetwork<TypeConfig> for PeerConnection {
                 Err(status) => Err(status),
             },
         };
-        done.map_err(|status| to_rpc_error(&status))
+        done.map_err(|status| to_rpc_error(&self.address, &status))
     }
 
     async fn vote(
@@ -391,7 +402,8 @@ impl RaftNetwork<TypeConfig> for PeerConnection {
             self.network.record_contact(self.target);
             decode_response(answer.get_ref())
         };
-        call.await.map_err(|status| to_rpc_error(&status))
+        call.await
+            .map_err(|status| to_rpc_error(&self.address, &status))
     }
 
     async fn full_snapshot(

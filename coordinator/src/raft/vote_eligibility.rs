@@ -24,9 +24,6 @@ pub(crate) struct VoteEligibility {
     rejoining: AtomicBool,
     /// True from the start with a copied state directory until this member has caught up.
     is_copy: AtomicBool,
-    /// The `--join` addresses and this member's own. They stand for the voters under a leader of an
-    /// older version.
-    configured: Vec<String>,
     /// The term of the leader that this member has accepted while rejoining.
     accepted_term: Mutex<Option<u64>>,
 }
@@ -34,17 +31,10 @@ pub(crate) struct VoteEligibility {
 impl VoteEligibility {
     /// Loads the rejoining flag. Blocks the thread, so it is used only during startup.
     ///
-    /// `empty` is true if no vote or entry was ever written. `own` is this member's address.
-    pub(crate) fn new(
-        log: LogStore,
-        empty: bool,
-        join: &[String],
-        own: &str,
-    ) -> Result<VoteEligibility, DiskError> {
+    /// `empty` is true if no vote or entry was ever written.
+    pub(crate) fn new(log: LogStore, empty: bool) -> Result<VoteEligibility, DiskError> {
         let rejoining: Option<bool> = log.meta(REJOINING_KEY)?;
-        let all: BTreeSet<&str> = join.iter().map(String::as_str).chain([own]).collect();
         Ok(VoteEligibility {
-            configured: all.into_iter().map(str::to_owned).collect(),
             accepted_term: Mutex::default(),
             undetermined: AtomicBool::new(empty),
             rejoining: AtomicBool::new(rejoining == Some(true)),
@@ -140,7 +130,7 @@ impl VoteEligibility {
         if *accepted == Some(term) {
             return Ok(());
         }
-        let voter_sets = voters_in(request).unwrap_or_else(|| vec![self.configured.clone()]);
+        let voter_sets = voters_in(request);
         if voter_sets.is_empty() {
             return Err(Status::unavailable("the leader is still starting"));
         }

@@ -59,7 +59,7 @@ pub fn config(dir: &std::path::Path) -> CoordinatorConfig {
 }
 
 pub async fn start_coordinator(dir: &std::path::Path) -> Coordinator {
-    let coordinator = coordinator::start(config(dir))
+    let coordinator = coordinator::start(config(dir), Default::default())
         .await
         .expect("the coordinator starts");
     let mut role = coordinator.role();
@@ -71,8 +71,9 @@ pub async fn start_coordinator(dir: &std::path::Path) -> Coordinator {
 }
 
 pub async fn connect_admin(coordinator: &Coordinator) -> AdminClient<Channel> {
-    let address = format!("http://{}", coordinator.grpc_address());
-    AdminClient::connect(address).await.expect("it listens")
+    let address = coordinator.grpc_address().to_string();
+    let channel = proto::transport::connect_plaintext(&address).await;
+    AdminClient::new(channel.expect("it listens"))
 }
 
 pub fn uid(n: u8) -> JobUid {
@@ -101,7 +102,10 @@ pub async fn status(admin: &mut AdminClient<Channel>, job: &str) -> JobStatus {
         job: job.to_owned(),
     };
     let reply = admin.get_job(request).await.expect("the job exists");
-    proto::from_json("status", &reply.into_inner().json).expect("a JobStatus")
+    let json = proto::read_pages(reply.into_inner())
+        .await
+        .expect("all pages");
+    proto::from_json("status", &json).expect("a JobStatus")
 }
 
 /// Polls the job's status until `done` returns true.
@@ -221,7 +225,10 @@ async fn run_session(
     config: &FakeWorkerConfig,
     sender: &watch::Sender<Vec<Directive>>,
 ) {
-    let Ok(mut client) = WorkerClient::connect(format!("http://{address}")).await else {
+    let Ok(mut client) = proto::transport::connect_plaintext(address)
+        .await
+        .map(WorkerClient::new)
+    else {
         return;
     };
     let (reports, outgoing) = mpsc::channel(4);
@@ -269,6 +276,8 @@ fn report(config: &FakeWorkerConfig, directives: &[Directive]) -> v1::Report {
         progress: Vec::new(),
         memory_bytes: 1 << 20,
         seq: 0,
+        throttle: Default::default(),
+        observations: Default::default(),
     };
     v1::Report::pack(report, |_: JobId| (uid(1), "sqlite:t.db".to_owned()))
 }

@@ -1,7 +1,7 @@
 # See docs/operations/kubernetes.md.
 
-# Stops all coordinators and workers, and keeps their volumes. Processes of different versions must not
-# run together, so an upgrade first sets this and then clears it.
+# Stops all coordinators and workers, and keeps their volumes. Processes of different versions refuse
+# each other, so an upgrade first sets this and then clears it.
 stopped: false
 
 image:

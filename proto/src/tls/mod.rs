@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use common::access::{Credentials, CredentialsExtension, Role};
+use common::access::{Credentials, Role};
 use common::base::error_code::{Code, Failure};
 use common::base::id::Millis;
 use tokio_rustls::rustls::client::verify_server_cert_signed_by_trust_anchor;
@@ -37,7 +37,6 @@ struct Shared {
     allows_plaintext: bool,
     loaded: Mutex<LoadedDirectory>,
     credentials: Mutex<Credentials>,
-    extension: Mutex<CredentialsExtension>,
 }
 
 struct LoadedDirectory {
@@ -74,7 +73,6 @@ impl ClusterTls {
                 material,
             }),
             credentials: Mutex::default(),
-            extension: Mutex::default(),
         })))
     }
 
@@ -116,11 +114,6 @@ impl ClusterTls {
         if *known != *credentials {
             known.clone_from(credentials);
         }
-    }
-
-    /// Replaces the cluster's revoked users.
-    pub fn set_credentials_extension(&self, extension: &CredentialsExtension) {
-        lock(&self.0.extension).clone_from(extension);
     }
 
     /// Returns the name and role of a valid token.
@@ -229,7 +222,7 @@ impl ClusterTls {
         {
             return Err("has been revoked".to_owned());
         }
-        if lock(&self.0.extension).revoked_users.contains(&info.name) {
+        if lock(&self.0.credentials).revoked_users.contains(&info.name) {
             return Err(format!("belongs to the revoked user {}", info.name));
         }
         if info.role.is_none() {

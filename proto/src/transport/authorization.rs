@@ -13,6 +13,7 @@ use common::base::failure_json::failure_to_json;
 use tonic::metadata::MetadataMap;
 
 use super::listener::Peer;
+use super::version;
 use crate::tls::ClusterTls;
 
 /// gRPC metadata key in which a coordinator passes the [`Caller`] of a request that it forwards, as JSON.
@@ -32,16 +33,22 @@ async fn check_request(
     let (path, headers) = (request.uri().path(), request.headers());
     let route = request.extensions().get::<MatchedPath>();
     let required = match required_role(path).or_else(|| required_role(route?.as_str())) {
-        Some(Some(required)) => required,
         Some(None) => return next.run(request).await,
-        None if is_grpc(headers) => {
-            return tonic::Status::unimplemented("unknown method").into_http();
-        }
-        None => return StatusCode::NOT_FOUND.into_response(),
+        None if !is_grpc(headers) => return StatusCode::NOT_FOUND.into_response(),
+        listed => listed.flatten(),
     };
     let caller = match identify(tls.as_ref(), &peer, headers) {
         Ok(caller) => caller,
         Err(why) => return refusal(&Failure::new(Code::NotAuthenticated, why), headers),
+    };
+    // Another version may call methods that this one does not list.
+    if (is_grpc(headers) || crate::METHOD_PATHS.contains(&path))
+        && let Some(status) = version::refusal(&caller.address, headers)
+    {
+        return status.into_http();
+    }
+    let Some(required) = required else {
+        return tonic::Status::unimplemented("unknown method").into_http();
     };
     if let Some(role) = caller.role.filter(|role| !role.includes(required)) {
         tracing::warn!(

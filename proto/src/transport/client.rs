@@ -17,6 +17,7 @@ use tower::util::ServiceFn;
 
 use super::RECHECK_INTERVAL;
 use super::guarded_stream::{ByteStream, GuardedStream};
+use super::version::with_version;
 use crate::tls::{ClusterTls, lock};
 
 /// The local and remote addresses of this process's open plaintext connections.
@@ -26,14 +27,19 @@ type Opening = BoxFuture<'static, io::Result<TokioIo<Box<dyn ByteStream>>>>;
 
 /// Connects to `endpoint`, whose URI must start with `http://` even if TLS is used.
 pub async fn connect(endpoint: &Endpoint, tls: Option<&ClusterTls>) -> Result<Channel, Error> {
-    endpoint
+    with_version(endpoint)
         .connect_with_connector(connector(tls.cloned()))
         .await
 }
 
 /// Like [`connect`], but connects on first use.
 pub fn connect_lazy(endpoint: &Endpoint, tls: Option<&ClusterTls>) -> Channel {
-    endpoint.connect_with_connector_lazy(connector(tls.cloned()))
+    with_version(endpoint).connect_with_connector_lazy(connector(tls.cloned()))
+}
+
+/// Connects to `address`, a `HOST:PORT`, without TLS.
+pub async fn connect_plaintext(address: &str) -> Result<Channel, Error> {
+    connect(&Endpoint::from_shared(format!("http://{address}"))?, None).await
 }
 
 /// Returns whether this process opened the plaintext connection from `client` to `server`.

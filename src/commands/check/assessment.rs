@@ -14,7 +14,7 @@ use common::assessment::scan_result::Resolution;
 use common::base::error_code::{Code, Failure};
 use common::plan::preflight_result::{Check, CheckScope};
 use common::schema::log_gap::LogGap;
-use common::spec::job::{JobPurpose, JobSpec, JobSpecExtension};
+use common::spec::job::{JobPurpose, JobSpec};
 use common::spec::sequence_tie;
 use common::verify::TableVerdict;
 use connector_base::shared::connection::secrets::Secrets;
@@ -56,7 +56,7 @@ impl Assessment {
 /// Returns all checks, and the assessment unless the rows could not be scanned.
 pub async fn run(
     args: &CheckArgs,
-    (spec, extension): (&JobSpec, &JobSpecExtension),
+    spec: &JobSpec,
     secrets: &Secrets,
     global: &GlobalArgs,
     mut signals: Signals,
@@ -70,15 +70,14 @@ pub async fn run(
         .and_then(|input| Ok((make_scannable(&input.catalog, &input.spec)?, input)));
     // Check the job that will run, because a refused plan would hide problems of its definitions.
     let checked = prepared.as_ref().map_or(spec, |(job, _)| &job.spec);
-    let group = extension.group.as_ref();
-    let mut checks = match run_checks(checked, group, secrets, signals.clone()).await {
+    let mut checks = match run_checks(checked, secrets, signals.clone()).await {
         Ok(checks) => checks,
         Err(stop) => return Ok(Err(stop)),
     };
     let scanning = async {
         let (job, input) = prepared?;
         Ok((
-            Box::pin(scan(args, (&job, extension), secrets, global, signals)).await?,
+            Box::pin(scan(args, &job, secrets, global, signals)).await?,
             job,
             input,
         ))
@@ -167,7 +166,7 @@ async fn idle_sequences(spec: &JobSpec, secrets: &Secrets) -> Option<Decision> {
 /// Scans the job's tables and returns the result for each by name.
 async fn scan(
     args: &CheckArgs,
-    (job, extension): (&ScannableJob, &JobSpecExtension),
+    job: &ScannableJob,
     secrets: &Secrets,
     global: &GlobalArgs,
     signals: Signals,
@@ -194,8 +193,6 @@ async fn scan(
         reload: &[],
         resync: false,
         overrides: Default::default(),
-        preview: None,
-        extension: Some(extension),
         dashboard_port: None,
         not_migrated: None,
     };

@@ -12,7 +12,6 @@ use common::base::failure_json::API_VERSION;
 use common::base::glob_pattern::Pattern;
 use common::base::id::JobUid;
 use common::plan::preflight_result::{Check, CheckOutcome};
-use common::spec::group::GroupMember;
 use worker::preflight;
 
 use self::assessment::Assessment;
@@ -123,24 +122,18 @@ async fn check_all(
     let jobs = job_group::expand(definition, secrets).await?;
     let mut results = Vec::new();
     for job in &jobs {
-        let (spec, signals) = (job_group::preview_spec(job, secrets).await, signals.clone());
+        let (mut spec, signals) = (
+            Box::pin(worker::databases::for_preview(job, secrets)).await,
+            signals.clone(),
+        );
         let outcome = if args.data {
-            let mut extension = job.1.clone();
             if spec.is_merged() {
-                extension
-                    .merged_sources
-                    .extend(jobs.iter().map(|it| it.0.source.clone()));
+                spec.merged_sources
+                    .extend(jobs.iter().map(|member| member.source.clone()));
             }
-            Box::pin(assessment::run(
-                args,
-                (&spec, &extension),
-                secrets,
-                global,
-                signals,
-            ))
-            .await?
+            Box::pin(assessment::run(args, &spec, secrets, global, signals)).await?
         } else {
-            run_checks(&spec, job.1.group.as_ref(), secrets, signals)
+            run_checks(&spec, secrets, signals)
                 .await
                 .map(|checks| (checks, None))
         };
@@ -149,9 +142,7 @@ async fn check_all(
             Err(stop) => return Ok(Err(stop)),
         }
     }
-    let group = jobs
-        .first()
-        .and_then(|(_, extension)| extension.group.as_ref());
+    let group = jobs.first().and_then(|spec| spec.group.as_ref());
     let (mut checks, mut assessment) = match group {
         Some(group) => group_results::combine(group, results),
         None => results.pop().unwrap_or_default(),
@@ -172,13 +163,12 @@ async fn check_all(
 
 async fn run_checks(
     spec: &JobSpec,
-    group: Option<&GroupMember>,
     secrets: &Secrets,
     mut signals: Signals,
 ) -> Interruptible<Vec<Check>> {
     let opposite = Vec::from_iter(state_dir::find_opposite_job(spec).map(JobUid));
     let mut checks = tokio::select! {
-        checks = Box::pin(preflight::run_member(spec, group, secrets, &opposite)) => checks,
+        checks = Box::pin(preflight::run(spec, secrets, &opposite)) => checks,
         stop = signals.wait_for_stop() => return Err(stop),
     };
     checks.extend(preflight::check_saved_rows(

@@ -13,7 +13,7 @@ use proto::v1;
 use serde_json::{Value, json};
 
 use crate::cli::{CertificateArgs, GlobalArgs, TlsCommand};
-use crate::cluster_client::{ClusterClient, OperatorStub, decode_reply};
+use crate::cluster_client::{AdminStub, ClusterClient, decode_reply};
 use crate::output::error::{Result, io_failure};
 use crate::{output, private_files};
 
@@ -189,9 +189,7 @@ async fn revoke(certificate: &str, global: &GlobalArgs) -> Result<()> {
         v1::RevokeCertificateRequest { serial },
     );
     let reply = client
-        .call_operator(async |mut stub: OperatorStub| {
-            stub.revoke_certificate(request.clone()).await
-        })
+        .call_raw(async |mut admin: AdminStub| admin.revoke_certificate(request.clone()).await)
         .await?;
     output::print_note(
         global.quiet,

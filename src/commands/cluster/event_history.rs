@@ -9,7 +9,7 @@ use proto::v1::EventsRequest;
 use serde_json::Value;
 
 use crate::cli::{EventsArgs, GlobalArgs, OutputFormat};
-use crate::cluster_client::{ClusterClient, OperatorStub, rpc_failure};
+use crate::cluster_client::{AdminStub, ClusterClient, rpc_failure};
 use crate::output::error::Result;
 use crate::output::{self, json_cell};
 use crate::signals::Signals;
@@ -58,9 +58,7 @@ async fn print_stream(
 ) -> Result<()> {
     let mut events = if is_audit {
         client
-            .call_operator(async |mut stub: OperatorStub| {
-                stub.list_audit_records(request.clone()).await
-            })
+            .call_raw(async |mut admin: AdminStub| admin.list_audit_records(request.clone()).await)
             .await?
     } else {
         client.events(request.clone()).await?

@@ -36,7 +36,7 @@ pub async fn run(args: CoordinatorArgs, global: &GlobalArgs, mut signals: Signal
         allowed_webhooks: restricts_webhooks.then(|| args.allow_webhook.clone()),
     };
     let coordinator =
-        { coordinator::start_with_access(config(args)?, access).await }.map_err(|e| e.failure())?;
+        { coordinator::start(config(args)?, access).await }.map_err(|e| e.failure())?;
     // A full disk must not prevent the start, because the coordinator reports that itself.
     match token.map(|token| private_files::write(&token_file, format!("{token}\n").as_bytes())) {
         Some(Ok(())) => {

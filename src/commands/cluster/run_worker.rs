@@ -42,7 +42,7 @@ pub async fn run(args: WorkerArgs, global: &GlobalArgs, mut signals: Signals) ->
         },
         ..WorkerConfig::new(name.as_str(), args.coordinators(global), args.slots)
     };
-    let worker = { worker::start_secured(config, security).await }
+    let worker = { worker::start(config, security).await }
         .map_err(|error| Failure::new(Code::Usage, error.to_string()))?;
     worker.save_rows_in(state_dir::saved_rows_dir());
     let has_addresses = !args.join.is_empty() || global.specified_cluster().is_some();

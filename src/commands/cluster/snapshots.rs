@@ -9,7 +9,7 @@ use proto::v1;
 use serde_json::{Value, json};
 
 use crate::cli::{GlobalArgs, SnapshotCommand};
-use crate::cluster_client::{ClusterClient, OperatorStub, decode_reply};
+use crate::cluster_client::{AdminStub, ClusterClient, decode_reply};
 use crate::output::error::{Result, io_failure};
 use crate::{output, private_files};
 
@@ -26,9 +26,7 @@ async fn save(file: &Path, data_dir: Option<&Path>, global: &GlobalArgs) -> Resu
         None => {
             let client = ClusterClient::for_cluster(global)?;
             client
-                .call_operator(async |mut stub: OperatorStub| {
-                    stub.save_snapshot(v1::Empty {}).await
-                })
+                .call_raw(async |mut admin: AdminStub| admin.save_snapshot(v1::Empty {}).await)
                 .await?
                 .data
         }
@@ -57,7 +55,7 @@ async fn restore(file: &Path, global: &GlobalArgs) -> Result<()> {
         v1::ClusterSnapshot { data },
     );
     let reply = client
-        .call_operator(async |mut stub: OperatorStub| stub.restore_snapshot(request.clone()).await)
+        .call_raw(async |mut admin: AdminStub| admin.restore_snapshot(request.clone()).await)
         .await?;
     output::print_result(
         global,

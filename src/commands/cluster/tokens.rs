@@ -7,7 +7,7 @@ use proto::v1;
 use serde_json::{Value, json};
 
 use crate::cli::{GlobalArgs, TokenCommand};
-use crate::cluster_client::{ClusterClient, OperatorStub, decode_reply};
+use crate::cluster_client::{AdminStub, ClusterClient, decode_reply};
 use crate::output::error::Result;
 use crate::output::{self, json_cell};
 
@@ -26,9 +26,7 @@ pub async fn run(command: TokenCommand, client: &ClusterClient, global: &GlobalA
                 lifetime_ms: expires.as_millis() as u64,
             };
             client
-                .call_operator(async |mut stub: OperatorStub| {
-                    stub.create_token(request.clone()).await
-                })
+                .call_raw(async |mut admin: AdminStub| admin.create_token(request.clone()).await)
                 .await?;
             let created = json!({ "api_version": API_VERSION, "name": request.name, "role": role, "token": secret });
             output::print_result(global, &created, &secret)?;
@@ -39,7 +37,7 @@ pub async fn run(command: TokenCommand, client: &ClusterClient, global: &GlobalA
         }
         TokenCommand::List => {
             let reply = client
-                .call_operator(async |mut stub: OperatorStub| stub.list_tokens(v1::Empty {}).await)
+                .call_raw(async |mut admin: AdminStub| admin.list_tokens(v1::Empty {}).await)
                 .await?;
             let list: Value = decode_reply(&reply)?;
             output::print_result(global, &list, &render_list(&list))?;
@@ -47,9 +45,7 @@ pub async fn run(command: TokenCommand, client: &ClusterClient, global: &GlobalA
         TokenCommand::Revoke { name } => {
             let request = v1::RevokeTokenRequest { name };
             let reply = client
-                .call_operator(async |mut stub: OperatorStub| {
-                    stub.revoke_token(request.clone()).await
-                })
+                .call_raw(async |mut admin: AdminStub| admin.revoke_token(request.clone()).await)
                 .await?;
             output::print_result(
                 global,

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use common::base::error_code::{Code, Failure};
 use common::engine::server_url::names_same_database;
 use common::engine::url_encoding::equal_ignoring_tls;
-use common::spec::group::expansion::{GroupSpec, MemberJob};
+use common::spec::group::expansion::GroupSpec;
 use common::spec::job::{JobSpec, OptionChange, diff_specs, is_same_migration};
 use control::state::{Intent, Phase};
 use control::status::{JobStatus, SpecStatus};
@@ -57,8 +57,8 @@ pub async fn run(
             output::print_line(&format!("job/{name} {}", done.message))?;
             if waits.is_none() {
                 // The job is submitted even if its status cannot be read.
-                let status = client.extended_status(name).await.ok();
-                if let Some(queued) = status.and_then(|(_, extension)| extension.queued) {
+                let status = client.job_status(name).await.ok();
+                if let Some(queued) = status.and_then(|status| status.queued) {
                     output::print_note(global.quiet, &format!("{name}: {queued}"));
                 }
                 output::print_note(global.quiet, &done.hint);
@@ -265,9 +265,9 @@ async fn apply_group(
             )
         }
     };
-    let (status, extension) = client.extended_status(name).await?;
+    let status = client.job_status(name).await?;
     Ok(ApplyOutcome {
-        response: json!(extension.beside(status)),
+        response: json!(status),
         message,
         hint: format!("next: sterna status -j {name}   or   sterna wait -j {name}"),
     })
@@ -298,9 +298,9 @@ async fn list_databases(template: &JobSpec, group: &GroupSpec) -> Result<Vec<Str
 
 /// Returns whether the file still describes the copies that the known members have made.
 /// A database that was created since then does not make a scheduled `sterna apply` copy all again.
-async fn is_already_copied(client: &ClusterClient, wanted: &[MemberJob]) -> Result<bool> {
+async fn is_already_copied(client: &ClusterClient, wanted: &[JobSpec]) -> Result<bool> {
     let mut completed = false;
-    for (spec, _) in wanted {
+    for spec in wanted {
         if client.find_job(&spec.name).await?.is_none() {
             continue;
         }
@@ -321,7 +321,7 @@ async fn is_already_copied(client: &ClusterClient, wanted: &[MemberJob]) -> Resu
 async fn update_group(
     client: &ClusterClient,
     before: &SubmittedGroup,
-    wanted: &[MemberJob],
+    wanted: &[JobSpec],
     quiet: bool,
 ) -> Result<String> {
     let pairs = before.pair_with(wanted)?;

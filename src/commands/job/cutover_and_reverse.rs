@@ -10,7 +10,7 @@ use common::cutover::Side;
 use common::cutover::refusal::cutover_refusal;
 use common::plan::preflight_result::{Check, CheckOutcome};
 use control::state::{CutoverStep, with_failback_remedy};
-use control::status::{CutoverStatus, JobStatus, JobStatusExtension};
+use control::status::{CutoverStatus, JobStatus};
 use proto::v1::CutOverRequest;
 use tokio::time::sleep;
 
@@ -19,9 +19,6 @@ use crate::cluster_client::{ClusterClient, poll_interval};
 use crate::output::error::Result;
 use crate::output::{self, cdc_status, confirmation};
 use crate::signals::Signals;
-
-/// The status of a job or group, with its extension.
-type Polled = (JobStatus, JobStatusExtension);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Duration of a step after which the reason for its wait is printed.
@@ -38,7 +35,7 @@ pub async fn run(
         None => switch_to(job, Side::Target, &args.how, client, global, signals).await,
         Some(CutoverAction::Status) => {
             let status = client
-                .extended_status(job)
+                .job_status(job)
                 .await
                 .map_err(|error| active_side_unknown(job, error))?;
             print_status(status, global)
@@ -101,7 +98,7 @@ pub async fn switch_to(
         return Ok(0);
     }
     let quiet = global.quiet || global.output == OutputFormat::Json;
-    let (status, extension) = tokio::select! {
+    let status = tokio::select! {
         status = wait_for_cutover(job, client, progress_printer(quiet)) => status?,
         stop = signals.wait_for_stop() => {
             output::print_note(global.quiet, &format!("the cutover continues in the background; see: sterna cutover status -j {job}"));
@@ -125,7 +122,7 @@ pub async fn switch_to(
             to,
         ));
     }
-    print_status((status, extension), global)
+    print_status(status, global)
 }
 
 /// Extends a cutover refusal with all other blocking problems, which it finds with a dry run.
@@ -138,7 +135,7 @@ async fn with_all_blockers(
         return first;
     }
     let status = request_dry_run(dry_run, client).await.ok();
-    match status.and_then(|(status, _)| status.cutover) {
+    match status.and_then(|status| status.cutover) {
         Some(cutover) if has_blockers(&cutover) => {
             with_failback_remedy(cutover_refusal(&cutover.checks), cutover.to)
         }
@@ -146,7 +143,7 @@ async fn with_all_blockers(
     }
 }
 
-async fn request_dry_run(dry_run: CutOverRequest, client: &ClusterClient) -> Result<Polled> {
+async fn request_dry_run(dry_run: CutOverRequest, client: &ClusterClient) -> Result<JobStatus> {
     let job = dry_run.job.clone();
     client.cut_over(dry_run).await?;
     wait_for_cutover(&job, client, |_, _| {}).await
@@ -202,12 +199,11 @@ fn retry_lines(failure: &Failure) -> Vec<String> {
     [why].into_iter().chain(fixes).collect()
 }
 
-fn print_status((status, extension): Polled, global: &GlobalArgs) -> Result<u8> {
+fn print_status(status: JobStatus, global: &GlobalArgs) -> Result<u8> {
     match global.output {
-        OutputFormat::Json if extension.members.is_empty() => output::print_json(&status)?,
-        OutputFormat::Json => output::print_json(&extension.beside(status))?,
+        OutputFormat::Json => output::print_json(&status)?,
         OutputFormat::Table => {
-            output::print_line(&render_status(&status, extension.group.as_deref()))?
+            output::print_line(&render_status(&status, status.group.as_deref()))?
         }
     }
     Ok(0)
@@ -228,7 +224,7 @@ async fn report_dry_run(
     client: &ClusterClient,
     global: &GlobalArgs,
 ) -> Result<u8> {
-    let (status, _) = request_dry_run(dry_run, client).await?;
+    let status = request_dry_run(dry_run, client).await?;
     let Some(cutover) = &status.cutover else {
         return Err(Failure::new(
             Code::Internal,
@@ -298,20 +294,20 @@ async fn wait_for_cutover(
     job: &str,
     client: &ClusterClient,
     mut on_progress: impl FnMut(&JobStatus, &CutoverStatus),
-) -> Result<Polled> {
+) -> Result<JobStatus> {
     loop {
-        let (status, extension) = client
-            .extended_status(job)
+        let status = client
+            .job_status(job)
             .await
             .map_err(|error| active_side_unknown(job, error))?;
         match &status.cutover {
             Some(cutover) => {
                 on_progress(&status, cutover);
                 if cutover.step.is_over() {
-                    return Ok((status, extension));
+                    return Ok(status);
                 }
             }
-            None => return Ok((status, extension)),
+            None => return Ok(status),
         }
         sleep(poll_interval(&status, POLL_INTERVAL)).await;
     }

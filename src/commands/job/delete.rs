@@ -4,7 +4,7 @@ use proto::v1;
 use serde_json::Value;
 
 use crate::cli::{DeleteArgs, GlobalArgs};
-use crate::cluster_client::{ClusterClient, OperatorStub, decode_reply};
+use crate::cluster_client::{AdminStub, ClusterClient, decode_reply};
 use crate::output;
 use crate::output::error::Result;
 
@@ -14,7 +14,7 @@ pub async fn run(args: DeleteArgs, client: &ClusterClient, global: &GlobalArgs) 
         force: args.force,
     };
     let reply = client
-        .call_operator(async |mut stub: OperatorStub| stub.delete_job(request.clone()).await)
+        .call_raw(async |mut admin: AdminStub| admin.delete_job(request.clone()).await)
         .await?;
     output::print_result(
         global,

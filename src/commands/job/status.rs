@@ -6,7 +6,7 @@ use std::time::Duration;
 use common::base::count_formatting::format_seconds;
 use common::plan::split_and_loss_summary::SplitSummary;
 use control::state::{Intent, Phase, TableState};
-use control::status::{JobStatus, JobStatusExtension};
+use control::status::JobStatus;
 
 use crate::cli::{GlobalArgs, OutputFormat, StatusArgs};
 use crate::cluster_client::{ClusterClient, poll_interval};
@@ -26,10 +26,10 @@ pub async fn run(
         Box::pin(write_omissions(&args.job.job, path, client, global)).await?;
     }
     loop {
-        let (status, states) = client.extended_status(&args.job.job).await?;
+        let status = client.job_status(&args.job.job).await?;
         match global.output {
-            OutputFormat::Json => output::print_json(&states.beside(status.clone()))?,
-            OutputFormat::Table => output::print_line(&render_text(&status, &states))?,
+            OutputFormat::Json => output::print_json(&status)?,
+            OutputFormat::Table => output::print_line(&render_text(&status))?,
         }
         if !args.watch || status.phase.is_ended() {
             return Ok(0);
@@ -64,9 +64,9 @@ async fn write_omissions(
     Ok(())
 }
 
-fn title_line(status: &JobStatus, states: &JobStatusExtension) -> String {
+fn title_line(status: &JobStatus) -> String {
     let (name, id) = (&status.job, status.id);
-    match (&states.group, states.members.len() as u64) {
+    match (&status.group, status.members.len() as u64) {
         (None, _) => format!("job         {name}  ({id})"),
         (Some(group), 0) => format!("job         {name}  ({id})  in group {group}"),
         (Some(_), count) => format!("group       {name}  ({})", output::plural(count, "member")),
@@ -74,10 +74,10 @@ fn title_line(status: &JobStatus, states: &JobStatusExtension) -> String {
 }
 
 /// Renders a job's status as text.
-fn render_text(status: &JobStatus, states: &JobStatusExtension) -> String {
+fn render_text(status: &JobStatus) -> String {
     let mut lines = vec![
-        title_line(status, states),
-        format!("phase       {}", describe_phase(status, states)),
+        title_line(status),
+        format!("phase       {}", describe_phase(status)),
         format!("source      {}", status.source),
         format!("target      {}", status.target),
     ];
@@ -85,12 +85,12 @@ fn render_text(status: &JobStatus, states: &JobStatusExtension) -> String {
         Some(verify) => lines.extend(verify_report::status_lines(verify)),
         None => lines.extend(copy_progress_lines(status)),
     }
-    let steps = states.steps.iter();
+    let steps = status.steps.iter();
     lines.extend(steps.flat_map(output::progress::steps::status_lines));
-    lines.extend(cdc_status::status_lines(status, states.total_changes));
-    let retained = status.retained_log(states.retained_log_bytes);
+    lines.extend(cdc_status::status_lines(status, status.total_changes));
+    let retained = status.retained_log(status.retained_log_bytes);
     lines.extend(retained.map(|it| format!("retained    {it}")));
-    let changes = states.table_changes;
+    let changes = status.table_changes;
     if !changes.is_zero() {
         lines.push(format!(
             "tables      {} altered in place, {} synced, {} reloaded, {} added",
@@ -99,7 +99,7 @@ fn render_text(status: &JobStatus, states: &JobStatusExtension) -> String {
     }
     lines.extend(stall_line(status));
     lines.extend(
-        states
+        status
             .overcommitted
             .iter()
             .map(|it| format!("overloaded  {it}")),
@@ -115,7 +115,7 @@ fn render_text(status: &JobStatus, states: &JobStatusExtension) -> String {
     }
     let objects = crate::output::migration_report::objects_summary(status);
     lines.extend(objects.map(|summary| format!("objects     {summary}")));
-    for group in states.inventory.describe_omissions() {
+    for group in status.inventory.describe_omissions() {
         lines.push(format!("omitted     {group}"));
     }
     for loss in crate::output::migration_report::accepted_loss_lines(status) {
@@ -124,21 +124,21 @@ fn render_text(status: &JobStatus, states: &JobStatusExtension) -> String {
     for note in note_merging::merge_similar(status.notes.iter().map(String::as_str)) {
         lines.push(format!("note        {note}"));
     }
-    if !states.members.is_empty() {
+    if !status.members.is_empty() {
         lines.push(String::new());
-        lines.push(output::group::render_members(&states.members));
+        lines.push(output::group::render_members(&status.members));
     } else if !status.tables.is_empty() {
         lines.push(String::new());
         lines.push(match &status.verify {
             Some(verify) => verify_report::render_tables(status, verify),
-            None => render_tables(status, states),
+            None => render_tables(status),
         });
     }
     if let Some(failure) = &status.failure {
         lines.push(String::new());
         lines.push(error::render_text(failure, false));
     }
-    if let Some(next) = next_step_hint(status, states) {
+    if let Some(next) = next_step_hint(status) {
         lines.push(format!("\nnext: {next}"));
     }
     lines.join("\n")
@@ -185,7 +185,7 @@ fn copy_progress_lines(status: &JobStatus) -> [String; 2] {
     ]
 }
 
-fn describe_phase(status: &JobStatus, states: &JobStatusExtension) -> String {
+fn describe_phase(status: &JobStatus) -> String {
     let end = status.ended_at_ms.unwrap_or(status.now_ms);
     let time = Duration::from_millis(end.since(status.submitted_at_ms));
     let mut text = format!(
@@ -197,14 +197,14 @@ fn describe_phase(status: &JobStatus, states: &JobStatusExtension) -> String {
     if status.intent != Intent::Run && !status.phase.is_ended() {
         text.push_str(&format!("  ({} requested)", intent.to_lowercase()));
     }
-    if states.queued.is_some() {
+    if status.queued.is_some() {
         text.push_str("  (queued)");
     }
-    if status.verified && status.tables.is_empty() && states.members.is_empty() {
+    if status.verified && status.tables.is_empty() && status.members.is_empty() {
         // The inventory of a job is not retained longer than its tables.
         text.push_str("  copied rows verified");
     } else if status.verified {
-        text.push_str(&format!("  verified{}", states.inventory.verdict_suffix()));
+        text.push_str(&format!("  verified{}", status.inventory.verdict_suffix()));
     }
     text
 }
@@ -222,10 +222,10 @@ fn stream_problem(status: &JobStatus) -> Option<&'static str> {
     (!is_reported).then_some("unknown")
 }
 
-fn render_tables(status: &JobStatus, states: &JobStatusExtension) -> String {
-    let has_changes = states.table_states.values().any(|it| it.changes.is_some());
+fn render_tables(status: &JobStatus) -> String {
+    let has_changes = status.table_states.values().any(|it| it.changes.is_some());
     let rows = status.tables.iter().map(|table| {
-        let state = states.state_of(status, table);
+        let state = status.state_of(table);
         let yes = |done: bool| if done { "yes" } else { "-" }.to_owned();
         let mut cells = vec![
             table.name.clone(),
@@ -270,7 +270,7 @@ fn render_tables(status: &JobStatus, states: &JobStatusExtension) -> String {
     }
     headers.push("SPLIT");
     let table = output::render_table(&headers, rows.collect());
-    match states.unattributed_changes {
+    match status.unattributed_changes {
         Some(rows) => format!(
             "{table}\nthe counts omit {}",
             output::plural(rows, "earlier change")
@@ -279,9 +279,9 @@ fn render_tables(status: &JobStatus, states: &JobStatusExtension) -> String {
     }
 }
 
-fn next_step_hint(status: &JobStatus, states: &JobStatusExtension) -> Option<String> {
+fn next_step_hint(status: &JobStatus) -> Option<String> {
     let job = &status.job;
-    let switched = states.group.as_ref().unwrap_or(job);
+    let switched = status.group.as_ref().unwrap_or(job);
     match status.phase {
         // This prints the full report and can write a repair plan.
         Phase::Completed if status.verify.is_some() => Some(format!("sterna verify -j {job}")),
@@ -291,7 +291,7 @@ fn next_step_hint(status: &JobStatus, states: &JobStatusExtension) -> Option<Str
             Some(format!("sterna cutover status -j {job}"))
         }
         _ if status.intent == Intent::Run
-            && states.members.iter().any(|it| it.phase == Phase::Cancelled) =>
+            && status.members.iter().any(|it| it.phase == Phase::Cancelled) =>
         {
             Some(format!(
                 "repeat the clone or apply command   or   sterna cancel -j {job}"

@@ -6,7 +6,7 @@ use std::time::Duration;
 use common::base::error_code::{Code, Failure};
 use common::cutover::Side;
 use control::state::Phase;
-use control::status::{JobStatus, JobStatusExtension, QueueStatus};
+use control::status::{JobStatus, QueueStatus};
 use tokio::time::{Instant, sleep_until};
 
 use crate::cli::{GlobalArgs, OutputFormat, WaitArgs};
@@ -44,7 +44,7 @@ pub async fn wait_for_phase(
     mut signals: Signals,
 ) -> Result<u8> {
     let waiting = poll_until_phase(job, phase, timeout, client, global.quiet);
-    let (status, states) = tokio::select! {
+    let status = tokio::select! {
         status = waiting => status?,
         stop = signals.wait_for_stop() => return Ok(stop.exit_code()),
     };
@@ -52,16 +52,16 @@ pub async fn wait_for_phase(
         && status.verify.is_none()
         && status.exit_code == Code::NotVerified.exit();
     match global.output {
-        OutputFormat::Json => output::print_json(&states.beside(status.clone()))?,
+        OutputFormat::Json => output::print_json(&status)?,
         OutputFormat::Table if unverified => {
-            let status = match states.members.iter().find(|it| it.exit_code != 0) {
+            let status = match status.members.iter().find(|it| it.exit_code != 0) {
                 Some(member) => Box::pin(client.job_status(&member.job)).await?,
                 None => status,
             };
             return Err(crate::output::migration_report::unverified_append(&status));
         }
         OutputFormat::Table => {
-            let suffix = states.inventory.verdict_suffix();
+            let suffix = status.inventory.verdict_suffix();
             output::print_note(global.quiet, &format!("{job}: {}{suffix}", status.phase))
         }
     }
@@ -74,18 +74,18 @@ async fn poll_until_phase(
     timeout: Duration,
     client: &ClusterClient,
     quiet: bool,
-) -> Result<(JobStatus, JobStatusExtension)> {
+) -> Result<JobStatus> {
     let deadline = Instant::now() + timeout;
     let mut last: Option<JobStatus> = None;
     let mut queued: Option<QueueStatus> = None;
     loop {
-        match client.extended_status(job).await {
-            Ok((status, states)) => {
+        match client.job_status(job).await {
+            Ok(status) => {
                 if let Some(end) = wait_result(&status, phase) {
-                    return end.map(|()| (status, states));
+                    return end.map(|()| status);
                 }
                 let place = |queued: &QueueStatus| (queued.position, queued.resource);
-                if let Some(current) = &states.queued
+                if let Some(current) = &status.queued
                     && queued.as_ref().map(place) != Some(place(current))
                 {
                     output::print_note(quiet, &format!("{job}: {current}"));
@@ -96,7 +96,7 @@ async fn poll_until_phase(
                 {
                     output::print_note(quiet, &format!("{job}: waiting for {blocker}"));
                 }
-                (last, queued) = (Some(status), states.queued);
+                (queued, last) = (status.queued.clone(), Some(status));
             }
             // The cluster was reachable before, so it may be electing a leader or restarting.
             Err(failure) if last.is_some() && is_cluster_unavailable(&failure) => {}

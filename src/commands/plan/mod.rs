@@ -13,7 +13,6 @@ use common::base::failure_json::API_VERSION;
 use common::plan::objects::omission_script::OmissionScript;
 use common::plan::preflight_result::CheckOutcome;
 use common::spec::group::GroupKind;
-use common::spec::group::expansion::MemberJob;
 use common::spec::job::JobSpec;
 use connector_base::shared::connection::secrets::Secrets;
 use serde_json::json;
@@ -37,10 +36,8 @@ pub async fn run(args: PlanArgs, global: &GlobalArgs, mut signals: Signals) -> R
         seen = Box::pin(previewing) => seen?,
         stop = signals.wait_for_stop() => return Ok(stop.exit_code()),
     };
-    let group = jobs
-        .first()
-        .and_then(|(_, extension)| extension.group.as_ref());
-    let plans = Vec::from_iter(reports.iter().zip(jobs.iter().map(|(spec, _)| spec)));
+    let group = jobs.first().and_then(|spec| spec.group.as_ref());
+    let plans = Vec::from_iter(reports.iter().zip(&jobs));
     if let Some(path) = &args.not_migrated
         && reports.iter().any(|report| report.plan.is_some())
     {
@@ -84,12 +81,12 @@ pub async fn run(args: PlanArgs, global: &GlobalArgs, mut signals: Signals) -> R
 }
 
 /// Plans each job. The primary's report has the findings about a whole group.
-async fn preview_all(jobs: &[MemberJob], secrets: &Secrets, slots: u32) -> Result<Vec<PlanReport>> {
+async fn preview_all(jobs: &[JobSpec], secrets: &Secrets, slots: u32) -> Result<Vec<PlanReport>> {
     let mut reports = Vec::new();
     for job in jobs {
-        let spec = job_group::preview_spec(job, secrets).await;
-        let group = job.1.group.as_ref();
-        let previewing = Box::pin(plan_preview::preview_member(&spec, group, secrets, slots));
+        let spec = Box::pin(worker::databases::for_preview(job, secrets)).await;
+        let group = job.group.as_ref();
+        let previewing = Box::pin(plan_preview::preview(&spec, secrets, slots));
         let mut seen = previewing.await.map_err(|error| error.failure)?;
         if group.is_some_and(|member| member.is_primary()) {
             let checks = Box::pin(preflight::group::check_members(jobs, secrets)).await;

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use common::base::error_code::{Code, Failure};
 use common::base::failure_json::API_VERSION;
 use common::protocol::table_sync::{SyncOutcome, SyncRequest};
-use common::spec::job::{JobPurpose, JobSpec, JobSpecExtension, SecretRef, TargetMode};
+use common::spec::job::{JobPurpose, JobSpec, SecretRef, TargetMode};
 use common::verify::{DifferenceKind, RepairOptions, SchemaDifference, TableVerdict};
 use connector_base::shared::connection::secrets::Secrets;
 use control::status::JobStatus;
@@ -82,10 +82,6 @@ async fn repair(
     global: &GlobalArgs,
     mut signals: Signals,
 ) -> Result<u8> {
-    let mut extension = JobSpecExtension::default();
-    extension.shared_tables.clone_from(&plan.shared_tables);
-    extension.group.clone_from(&plan.group);
-    extension.repairs_schema = args.schema;
     let verified = match &plan.spec.purpose {
         JobPurpose::Verify(options) if options.rows_only && args.schema => {
             let what = "--schema needs the plan of a verification that compared the schemas";
@@ -132,10 +128,10 @@ async fn repair(
         }
     }
     let postponed = owner.as_ref().map(|it| it.status.postponed_keys.clone());
-    extension.knows_cdc_job = owner.is_some();
-    extension.streaming_job = owner.filter(Owner::is_streaming).map(|it| it.status.uid);
+    spec.knows_cdc_job = owner.is_some();
+    spec.streaming_job = owner.filter(Owner::is_streaming).map(|it| it.status.uid);
     Box::pin(run_repair_job(
-        (&spec, &extension),
+        &spec,
         secrets,
         synced,
         &postponed.unwrap_or_default(),
@@ -151,7 +147,7 @@ fn selects_all_rows(request: &SyncRequest) -> bool {
 }
 
 async fn run_repair_job(
-    (spec, extension): (&JobSpec, &JobSpecExtension),
+    spec: &JobSpec,
     secrets: Secrets,
     synced: Option<SyncOutcome>,
     postponed_keys: &BTreeSet<String>,
@@ -173,8 +169,6 @@ async fn run_repair_job(
         reload: &[],
         resync: false,
         overrides: args.rewrite.overrides(false),
-        preview: None,
-        extension: Some(extension),
         not_migrated: None,
         dashboard_port: None,
     };
@@ -198,7 +192,7 @@ async fn run_repair_job(
                 report.notes.push(rest.to_owned());
             }
             let exit = report_result(&report, args, global)?;
-            if exit != 0 && args.only.is_empty() && !extension.shared_tables.is_empty() {
+            if exit != 0 && args.only.is_empty() && !spec.shared_tables.is_empty() {
                 output::print_note(global.quiet, SHARED_ROWS_HINT);
             }
             ended.mark_reported();
@@ -249,7 +243,10 @@ fn repair_spec(plan: &RepairPlan, args: &RepairArgs) -> JobSpec {
         // The target tables already exist and must be kept.
         target_mode: TargetMode::Append,
         overwrite_active_target: args.overwrite_active_target,
-        ..plan.spec.clone()
+        shared_tables: plan.shared_tables.clone(),
+        group: plan.group.clone(),
+        repairs_schema: args.schema,
+        ..plan.spec.options()
     }
 }
 

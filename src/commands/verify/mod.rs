@@ -6,8 +6,7 @@ mod reference_copies;
 pub(super) mod resync_dry_run;
 
 use common::base::error_code::{Code, Failure};
-use common::schema::inventory::Inventory;
-use common::spec::job::{JobPurpose, JobSpec, JobSpecExtension};
+use common::spec::job::{JobPurpose, JobSpec};
 use common::verify::VerifyOptions;
 use connector_base::shared::connection::secrets::Secrets;
 use control::status::JobStatus;
@@ -40,10 +39,10 @@ pub async fn run(args: VerifyArgs, global: &GlobalArgs, signals: Signals) -> Res
         return Box::pin(on_cluster::run(name, &mut reporter, signals)).await;
     }
     let (jobs, secrets) = Box::pin(job_group::build_jobs(&args.job)).await?;
-    let Some(group) = &jobs[0].1.group else {
+    let Some(group) = &jobs[0].group else {
         return Box::pin(run_embedded(&jobs[0], secrets, &mut reporter, signals)).await;
     };
-    let names = Vec::from_iter(jobs.iter().map(|(spec, _)| spec.name.clone()));
+    let names = Vec::from_iter(jobs.iter().map(|spec| spec.name.clone()));
     for_each_member(&group.name, &names, global, async |at: usize| {
         reporter.member = Some(names[at].clone());
         Box::pin(run_embedded(
@@ -58,7 +57,7 @@ pub async fn run(args: VerifyArgs, global: &GlobalArgs, signals: Signals) -> Res
 }
 
 async fn run_embedded(
-    (spec, extension): &(JobSpec, JobSpecExtension),
+    spec: &JobSpec,
     secrets: Secrets,
     reporter: &mut Reporter<'_>,
     signals: Signals,
@@ -84,8 +83,6 @@ async fn run_embedded(
         reload: &[],
         resync: false,
         overrides: Default::default(),
-        preview: None,
-        extension: Some(extension),
         not_migrated: None,
         dashboard_port: None,
     };
@@ -96,13 +93,10 @@ async fn run_embedded(
         }
         RunOutcome::Done(ended) => {
             embedded::require_completed(&ended.status)?;
-            let mut extension = extension.clone();
-            extension.shared_tables.clone_from(&ended.shared_tables);
             let exit = reporter.report(Comparison {
                 status: &ended.status,
-                inventory: &ended.states.inventory,
                 spec: &spec,
-                extension,
+                shared_tables: ended.shared_tables.clone(),
             })?;
             ended.mark_reported();
             Ok(exit)
@@ -178,9 +172,9 @@ fn reject_copy_options(args: &VerifyArgs) -> Result<()> {
 /// A completed verification job.
 struct Comparison<'a> {
     status: &'a JobStatus,
-    inventory: &'a Inventory,
     spec: &'a JobSpec,
-    extension: JobSpecExtension,
+    /// The tables of unknown ownership.
+    shared_tables: Vec<String>,
 }
 
 /// Reports the verification of a job, or of each member of a group.
@@ -215,7 +209,7 @@ impl Reporter<'_> {
         });
         let is_last = self.member.is_none()
             || found
-                .extension
+                .spec
                 .group
                 .iter()
                 .all(|it| it.index + 1 == it.members.len());
@@ -234,16 +228,16 @@ impl Reporter<'_> {
         self.require_matches(&found)?;
         let (args, global) = (self.args, self.global);
         // Of two active copies of a reference table, either may be the correct one.
-        let is_repairable = self.member.is_none() || found.extension.group.is_some();
+        let is_repairable = self.member.is_none() || found.spec.group.is_some();
         let plan = args.plan.as_deref().filter(|_| is_repairable);
         let mut report = VerifyReport::from_status(found.status, plan)?;
         report.is_repairable = is_repairable;
-        report.inventory.clone_from(found.inventory);
+        report.inventory.clone_from(&found.status.inventory);
         if let Some(path) = plan {
             let cluster = args.of.as_ref().map_or_else(Vec::new, |_| global.cluster());
             self.plans.push(RepairPlan::new(
                 found.spec,
-                found.extension,
+                found.shared_tables,
                 report.verify,
                 cluster,
             ));

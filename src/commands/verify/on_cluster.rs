@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use common::base::error_code::{Code, Failure};
 use common::cutover::reverse_replication_plan;
-use common::spec::job::{JobPurpose, JobSpec, JobSpecExtension};
+use common::spec::job::{JobPurpose, JobSpec};
 use control::status::JobStatus;
 use control::status::verification_job::{
     derive_verify_spec, last_number, reverse_job_name, verify_job_name,
@@ -67,18 +67,8 @@ async fn verify_job(
     let mut progress = ProgressDisplay::new(args.progress, global);
     let mut submitted = None;
     let verifying = async {
-        let extension = JobSpecExtension::default();
         let spec = match spec {
-            Some(spec) => {
-                Box::pin(submit_or_attach(
-                    client,
-                    name,
-                    spec.clone(),
-                    &extension,
-                    &progress,
-                ))
-                .await?
-            }
+            Some(spec) => Box::pin(submit_or_attach(client, name, spec.clone(), &progress)).await?,
             None => Box::pin(submit_derived(client, name, args, &progress)).await?,
         };
         submitted = Some(spec.name.clone());
@@ -93,13 +83,11 @@ async fn verify_job(
     match end {
         Ok((status, spec)) => {
             crate::embedded::require_completed(&status)?;
-            let extension = client.spec_extension(&status.job).await?;
-            let (_, states) = Box::pin(client.extended_status(&status.job)).await?;
+            let shared_tables = client.shared_tables(&status).await?;
             reporter.report(Comparison {
                 status: &status,
-                inventory: &states.inventory,
                 spec: &spec,
-                extension,
+                shared_tables,
             })
         }
         Err(stop) => Ok(report_detached(
@@ -132,11 +120,7 @@ async fn submit_derived(
             job_builder::apply_options(&args.job, &mut spec);
             let derived = derive_verify_spec(&job, &stream, spec, verify_options(args))?;
             validate_spec(&derived)?;
-            let extension = JobSpecExtension {
-                group: client.spec_extension(&stream.job).await?.group,
-                ..JobSpecExtension::default()
-            };
-            submit_or_attach(client, &job.job, derived, &extension, progress).await?
+            submit_or_attach(client, &job.job, derived, progress).await?
         }
     };
     Ok(spec)
@@ -147,7 +131,6 @@ pub(super) async fn submit_or_attach(
     client: &ClusterClient,
     parent: &str,
     mut spec: JobSpec,
-    extension: &JobSpecExtension,
     progress: &ProgressDisplay,
 ) -> Result<JobSpec> {
     let jobs = client.jobs().await?.jobs;
@@ -155,7 +138,7 @@ pub(super) async fn submit_or_attach(
     let last = last_number(parent, &names);
     let running = |name: &str| jobs.iter().any(|j| j.job == name && !j.phase.is_ended());
     let latest = verify_job_name(parent, last);
-    if last > 0 && extension.preview.is_none() && running(&latest) {
+    if last > 0 && spec.preview.is_none() && running(&latest) {
         let existing = client.spec(&latest).await?;
         spec.name = latest;
         if existing == spec {
@@ -169,10 +152,10 @@ pub(super) async fn submit_or_attach(
     let uid = new_uid();
     for number in (last + 1..).take(NAME_ATTEMPTS) {
         spec.name = verify_job_name(parent, number);
-        match client.submit_with(&spec, extension, &uid).await {
+        match client.submit(&spec, &uid).await {
             Err(failure) if failure.code == Code::JobExists => {}
             Err(failure) => return Err(failure),
-            Ok(()) => {
+            Ok(_) => {
                 progress.print_message(&format!("submitted {}", spec.name));
                 return Ok(spec);
             }
@@ -198,7 +181,7 @@ pub(super) async fn wait_for_end(
         match client.job_status(name).await {
             Ok(status) => {
                 delay = poll_interval(&status, POLL_INTERVAL);
-                progress.update(&status, &[]);
+                progress.update(&status);
                 if status.phase.is_ended() {
                     return Ok(status);
                 }

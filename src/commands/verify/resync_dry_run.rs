@@ -6,7 +6,7 @@ use std::time::Duration;
 use common::base::error_code::{Code, Failure};
 use common::base::failure_json::API_VERSION;
 use common::cutover::reverse_replication_plan;
-use common::spec::job::{JobSpec, JobSpecExtension, TargetMode};
+use common::spec::job::{JobSpec, TargetMode};
 use common::verify::VerifyOptions;
 use control::status::JobStatus;
 use serde_json::json;
@@ -31,17 +31,11 @@ pub async fn run_on_cluster(
     global: &GlobalArgs,
     mut signals: Signals,
 ) -> Result<u8> {
-    let (spec, preview) = client.resync_preview(job).await?;
-    let extension = JobSpecExtension {
-        overrides: args.rewrite.overrides(args.trust_source),
-        preview: Some(preview),
-        group: client.spec_extension(job).await?.group,
-        ..JobSpecExtension::default()
-    };
+    let (mut spec, preview) = client.resync_preview(job).await?;
+    spec.overrides = args.rewrite.overrides(args.trust_source);
+    spec.preview = Some(preview);
     let mut progress = ProgressDisplay::new(ProgressMode::Auto, global);
-    let spec =
-        on_cluster::submit_or_attach(client, job, comparison_spec(spec), &extension, &progress)
-            .await?;
+    let spec = on_cluster::submit_or_attach(client, job, comparison_spec(spec), &progress).await?;
     let end = tokio::select! {
         status = on_cluster::wait_for_end(client, &spec.name, WAIT_MAX, &mut progress) => Ok(status?),
         stop = signals.wait_for_stop() => Err(stop),
@@ -66,12 +60,12 @@ pub async fn run_embedded(
     if options.group.is_none() {
         return dry_run(0).await;
     }
-    let names = Vec::from_iter(jobs.iter().map(|(spec, _)| spec.name.clone()));
+    let names = Vec::from_iter(jobs.iter().map(|spec| spec.name.clone()));
     for_each_member(&options.spec.name, &names, global, dry_run).await
 }
 
 async fn compare(
-    (spec, extension): &(JobSpec, JobSpecExtension),
+    spec: &JobSpec,
     options: RunOptions<'_>,
     global: &GlobalArgs,
     signals: Signals,
@@ -92,8 +86,6 @@ async fn compare(
         complete: false,
         resync: false,
         group: None,
-        preview: extension.preview.clone(),
-        extension: Some(extension),
         not_migrated: None,
         dashboard_port: None,
         ..options

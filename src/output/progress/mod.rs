@@ -75,9 +75,13 @@ impl ProgressDisplay {
     }
 
     /// Updates the display from the job's current status. Lines are printed only when one is due.
-    pub fn update(&mut self, status: &JobStatus, steps: &[StepProgress]) {
+    pub fn update(&mut self, status: &JobStatus) {
         // A verification job reports its rows and ETA by itself.
-        let steps = if status.verify.is_some() { &[] } else { steps };
+        let steps = if status.verify.is_some() {
+            &[]
+        } else {
+            status.steps.as_slice()
+        };
         let now = Instant::now();
         let copied = status.rows_copied + status.rows_in_flight;
         let copied = (status.phase == Phase::Copying).then_some(copied);

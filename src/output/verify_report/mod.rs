@@ -393,6 +393,7 @@ mod tests {
             notes: Vec::new(),
             failure: None,
             exit_code: 0,
+            ..JobStatus::default()
         }
     }
 

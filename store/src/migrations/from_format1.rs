@@ -1,6 +1,6 @@
 //! Converts format 1, which the releases up to 0.2 wrote, to format 2.
 
-use super::format1_scheduling;
+use super::{format1_extensions, format1_scheduling};
 use crate::document::{Document, Edit};
 
 pub(super) fn migrate(state: &mut Document) {
@@ -9,4 +9,5 @@ pub(super) fn migrate(state: &mut Document) {
     for job in state.field("jobs").map(Edit::items).unwrap_or_default() {
         format1_scheduling::migrate_job(job);
     }
+    format1_extensions::migrate(state);
 }

@@ -3,6 +3,7 @@
 //! A leader logs the whole converted state with its first change. Other members convert only for
 //! their own readers, so a migration need not give the same result in every release.
 
+mod format1_extensions;
 mod format1_scheduling;
 mod from_format1;
 

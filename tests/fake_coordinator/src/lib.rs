@@ -5,11 +5,12 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use common::base::id::WorkerId;
+use common::base::id::{TableNo, WorkerId};
+use common::plan::Plan;
+use common::plan::pagination::{all_pages, table_pages};
+use common::protocol::job_context::JobContext;
 use common::protocol::lease::Lease;
-use common::protocol::messages::{
-    Ack, Directive, Directives, JobContext, WorkUnitOutcome, WorkerReport,
-};
+use common::protocol::messages::{Ack, Directive, Directives, WorkUnitOutcome, WorkerReport};
 use futures::{Stream, stream};
 use proto::v1;
 use proto::v1::worker_server::{Worker, WorkerServer};
@@ -187,6 +188,7 @@ struct FakeSession {
 #[tonic::async_trait]
 impl Worker for FakeWorkerService {
     type AttendStream = DirectiveStream;
+    type FetchPlanStream = stream::Iter<std::vec::IntoIter<Result<v1::Page, Status>>>;
 
     async fn attend(
         &self,
@@ -212,13 +214,47 @@ impl Worker for FakeWorkerService {
         &self,
         _: Request<v1::FetchJobRequest>,
     ) -> Result<Response<v1::FetchJobReply>, Status> {
+        let mut context = self.context()?;
+        context.plan = context.plan.as_ref().map(Plan::header);
+        Ok(Response::new(v1::FetchJobReply {
+            context: proto::to_json(&context),
+        }))
+    }
+
+    async fn fetch_plan(
+        &self,
+        request: Request<v1::FetchPlanRequest>,
+    ) -> Result<Response<Self::FetchPlanStream>, Status> {
+        let plan = Arc::new(
+            self.context()?
+                .plan
+                .ok_or_else(|| Status::aborted("no plan"))?,
+        );
+        let tables = Vec::from_iter(request.into_inner().tables.into_iter().map(TableNo));
+        let pages = match tables.is_empty() {
+            true => Vec::from_iter(all_pages(plan)),
+            false => Vec::from_iter(table_pages(plan, tables)),
+        };
+        let pages = pages.iter().map(proto::to_json).chain([Vec::new()]);
+        let pages = Vec::from_iter(pages.map(|data| Ok(v1::Page { data })));
+        Ok(Response::new(stream::iter(pages)))
+    }
+
+    async fn upload_catalog_page(
+        &self,
+        _: Request<v1::UploadCatalogPageRequest>,
+    ) -> Result<Response<v1::Empty>, Status> {
+        Err(Status::out_of_range("the catalog must fit in one page"))
+    }
+}
+
+impl FakeWorkerService {
+    fn context(&self) -> Result<JobContext, Status> {
         let inner = self.0.lock().expect("the mutex should not be poisoned");
-        match &inner.context {
-            Some(context) => Ok(Response::new(v1::FetchJobReply {
-                context: proto::to_json(context),
-            })),
-            None => Err(Status::not_found("no such job")),
-        }
+        inner
+            .context
+            .clone()
+            .ok_or_else(|| Status::not_found("no such job"))
     }
 }
 
@@ -278,6 +314,7 @@ fn current_directives(inner: &FakeCoordinatorState) -> Option<Result<v1::Directi
                 self_stop_ms: inner.self_stop_ms,
                 heard: inner.acked_seq,
                 keep_ms: inner.keep_ms,
+                ..Directives::default()
             };
             Some(Ok(v1::Directives::pack(directives, |_| {
                 "sqlite:target".to_owned()

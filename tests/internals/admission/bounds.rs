@@ -15,9 +15,8 @@ use super::ShopCluster;
 #[tokio::test(flavor = "multi_thread")]
 async fn the_coordinator_refuses_jobs_beyond_its_bounds() {
     let cluster = Cluster::start(1, 0).await;
-    let mut admin = AdminClient::connect(format!("http://{}", cluster.addresses()))
-        .await
-        .expect("it listens");
+    let channel = proto::transport::connect_plaintext(&cluster.addresses()).await;
+    let mut admin = AdminClient::new(channel.expect("it listens"));
     let (deep, window) = (
         nested_braces(300),
         json!({"days": "mon", "from": "01:00", "to": "02:00", "tz": "UTC"}),

@@ -1,6 +1,7 @@
 //! Drills and the demo on generated sample data.
 
 use serde_json::Value;
+use test_support::processes::admin_client::USER_AGENT;
 use test_support::processes::sterna_command::{TestDir, short_wait};
 use test_support::servers::mariadb::is_root;
 use test_support::skip::report_skip;
@@ -164,9 +165,9 @@ async fn other_local_users_cannot_reach_the_cluster() {
     }
     let answers = async |address: &str, user: u32| {
         let mut curl = tokio::process::Command::new("sh");
-        let script = r#"printf '\0\0\0\0\0' | curl -s --noproxy '*' --http2-prior-knowledge \
-            -H 'content-type: application/grpc' --data-binary @- "$0/sterna.v1.Admin/ListPeers""#;
-        curl.args(["-c", script, address])
+        let script = r#"printf '\0\0\0\0\0' | curl -s --noproxy '*' --http2-prior-knowledge -A "$1" \
+            -H 'content-type: application/grpc' --data-binary @- "$0/sterna.cluster.v1.Admin/ListPeers""#;
+        curl.args(["-c", script, address, USER_AGENT])
             .current_dir("/")
             .uid(user);
         String::from_utf8_lossy(&curl.output().await.expect("runs").stdout).contains("peers")

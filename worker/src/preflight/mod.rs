@@ -64,22 +64,9 @@ const LEFT_BEHIND_CHECK: &str = "left-behind";
 
 /// Runs all preflight checks, even if some fail. Returns the source's checks, then the target's,
 /// then those that involve both.
-pub async fn run(spec: &JobSpec, secrets: &Secrets) -> Vec<Check> {
-    Box::pin(run_with(spec, secrets, &[])).await
-}
-
-/// Like [`run`]. `opposite` lists the unfinished jobs that have source and target swapped.
-pub async fn run_with(spec: &JobSpec, secrets: &Secrets, opposite: &[JobUid]) -> Vec<Check> {
-    Box::pin(run_member(spec, None, secrets, opposite)).await
-}
-
-/// Like [`run_with`], for a job that may be a member of a group.
-pub async fn run_member(
-    spec: &JobSpec,
-    group: Option<&GroupMember>,
-    secrets: &Secrets,
-    opposite: &[JobUid],
-) -> Vec<Check> {
+/// `opposite` lists the unfinished jobs that have source and target swapped.
+pub async fn run(spec: &JobSpec, secrets: &Secrets, opposite: &[JobUid]) -> Vec<Check> {
+    let group = spec.group.as_ref();
     let [source, target] = [&spec.source, &spec.target].map(|end| connector::open(end, secrets));
     let (at_source, left_out, at_target) = inspect(&source, &target, spec).await;
     let tables = match &at_source {

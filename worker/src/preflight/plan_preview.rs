@@ -7,7 +7,6 @@ use common::plan::objects::port_objects;
 use common::plan::preflight_result::{Check, CheckOutcome};
 use common::schema::Catalog;
 use common::schema::ported_object::PortState;
-use common::spec::group::GroupMember;
 use common::spec::job::JobSpec;
 use connector_base::Result;
 use connector_base::shared::connection::secrets::Secrets;
@@ -32,16 +31,7 @@ pub struct Preview {
 /// Inspects and checks both databases. `slots` is the number of partitions that the job's workers
 /// will copy concurrently.
 pub async fn preview(spec: &JobSpec, secrets: &Secrets, slots: u32) -> Result<Preview> {
-    Box::pin(preview_member(spec, None, secrets, slots)).await
-}
-
-/// Like [`preview`], for a job that may be a member of a group.
-pub async fn preview_member(
-    spec: &JobSpec,
-    group: Option<&GroupMember>,
-    secrets: &Secrets,
-    slots: u32,
-) -> Result<Preview> {
+    let group = spec.group.as_ref();
     let source = connector::open(&spec.source, secrets)?;
     let target = connector::open(&spec.target, secrets)?;
     let mut seen = source_and_target::inspect_both(&*source, &*target, spec).await?;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use proto::tls::ClusterTls;
 use proto::v1;
-use proto::v1::operator_client::OperatorClient;
+use proto::v1::admin_client::AdminClient;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tonic::transport::Channel;
@@ -19,14 +19,12 @@ pub async fn run(tls: ClusterTls, mut leader: watch::Receiver<Option<Channel>>) 
             if let Some(channel) = channel
                 && let Ok(Ok(reply)) = timeout(
                     POLL_INTERVAL,
-                    OperatorClient::new(channel).fetch_credentials(v1::Empty {}),
+                    AdminClient::new(channel).fetch_credentials(v1::Empty {}),
                 )
                 .await
                 && let Ok(credentials) = proto::from_json("credentials", &reply.get_ref().json)
-                && let Ok(extension) = proto::from_json("credentials", &reply.get_ref().json)
             {
                 tls.set_credentials(&credentials);
-                tls.set_credentials_extension(&extension);
             }
             if let Ok(Err(_)) = timeout(POLL_INTERVAL, leader.changed()).await {
                 return;

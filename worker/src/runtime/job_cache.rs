@@ -9,8 +9,7 @@ use std::time::Duration;
 use common::base::id::{JobId, JobUid, TableNo};
 use common::base::limits::LARGE_PLAN_TABLES;
 use common::plan::Plan;
-use common::protocol::context_extension::JobContextExtension;
-use common::protocol::messages::JobContext;
+use common::protocol::job_context::JobContext;
 use connector_base::Result;
 use tokio::sync::{OnceCell, watch};
 use tokio::time::Instant;
@@ -99,15 +98,15 @@ impl JobContextCache {
         if let Some(known) = cached() {
             return Ok(known);
         }
-        let (context, extension, whole_plan) = self.transfer.fetch_header(job, uid).await?;
+        let context = self.transfer.fetch_header(job, uid).await?;
         let is_known = self
             .get_cached(job, uid, (context.revision, context.plan.is_some()))
             .is_some();
-        if !is_known || whole_plan.is_some() {
+        if !is_known {
             let fetched = CachedJob {
                 pins: pins_of(&context),
-                header: LoadedJob::from_header(context, extension),
-                whole_plan: Arc::new(OnceCell::new_with(whole_plan.map(Arc::new))),
+                header: LoadedJob::from_header(context),
+                whole_plan: Arc::default(),
                 last_used: Instant::now(),
             };
             self.cache().insert((job, uid.clone()), fetched);
@@ -187,11 +186,7 @@ impl JobContextCache {
         if context.committed_partitions.is_some() {
             return Ok(context.committed_partitions);
         }
-        let committed = self
-            .fetch_current(job, context)
-            .await?
-            .0
-            .committed_partitions;
+        let committed = self.fetch_current(job, context).await?.committed_partitions;
         if let Some(known) = self.cache().get_mut(&(job, context.uid.clone())) {
             known.header.set_committed_partitions(committed);
         }
@@ -199,18 +194,12 @@ impl JobContextCache {
     }
 
     /// Fetches a planned job's header again, for the data that changes without a new revision.
-    pub async fn fetch_current(
-        &self,
-        job: JobId,
-        context: &JobContext,
-    ) -> Result<(JobContext, JobContextExtension)> {
+    pub async fn fetch_current(&self, job: JobId, context: &JobContext) -> Result<JobContext> {
         let mut retry = Retry::new("fetch the progress of", job);
         loop {
             let status = match Box::pin(self.transfer.fetch_header(job, &context.uid)).await {
-                Ok((now, extension, _))
-                    if now.revision >= context.revision && now.plan.is_some() =>
-                {
-                    return Ok((now, extension));
+                Ok(now) if now.revision >= context.revision && now.plan.is_some() => {
+                    return Ok(now);
                 }
                 Ok(_) => older_revision(),
                 Err(status) => status,
@@ -287,17 +276,10 @@ mod tests {
             url: format!("sqlite:{file}"),
             password: None,
         };
-        let context = JobContext {
-            uid: uid.clone(),
-            revision: 0,
-            spec: JobSpec::new("small", endpoint("a"), endpoint("b")),
-            plan: None,
-            partitions: Vec::new(),
-            servers: None,
-            committed_partitions: None,
-        };
+        let spec = JobSpec::new("small", endpoint("a"), endpoint("b"));
+        let context = JobContext::new(uid.clone(), spec);
         let known = CachedJob {
-            header: LoadedJob::from_header(context, JobContextExtension::default()),
+            header: LoadedJob::from_header(context),
             whole_plan: Arc::default(),
             last_used: started,
             pins: ServerPins::default(),

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use common::base::limits;
 use common::plan::partitioner::hash_bucket;
-use common::protocol::session_extension::ClusterMembers;
+use common::protocol::messages::ClusterMembers;
 use proto::discovery::{KnownCoordinators, members_in};
 use proto::tls::ClusterTls;
 use proto::v1::worker_client::WorkerClient;
@@ -82,11 +82,9 @@ impl Dialer {
     }
 
     /// Records the members that the leader's directives name.
-    pub fn learn(&mut self, members: Option<&ClusterMembers>) {
-        if let Some(members) = members {
-            self.known.learn(members);
-            self.hinted.clear();
-        }
+    pub fn learn(&mut self, members: &ClusterMembers) {
+        self.known.learn(members);
+        self.hinted.clear();
     }
 
     /// Excludes `address`, a leader of an older term, from the next round.
@@ -228,7 +226,14 @@ async fn connect_to(
         if members_in(metadata).is_some_and(|members| !known.learn(&members)) {
             return Err(missed(None, "this coordinator belongs to another cluster"));
         }
-        let refused = |status: tonic::Status| missed(leader_hint(&status), status.message());
+        let refused = |status: tonic::Status| {
+            transport::log_version_mismatch(&address, &status);
+            let why = transport::version_mismatch(&status).map(|failure| failure.what);
+            missed(
+                leader_hint(&status),
+                why.as_deref().unwrap_or(status.message()),
+            )
+        };
         let directives = answer.map_err(refused)?.into_inner();
         Ok::<_, DialFailure>((channel, reports, directives))
     };

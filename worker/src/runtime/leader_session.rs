@@ -11,7 +11,7 @@ use common::base::fault_injection::Fault;
 use common::base::limits;
 use common::protocol::messages::WorkerHello;
 use common::protocol::messages::{Directives, WorkerReport};
-use common::protocol::session_extension::{DirectivesExtension, ReportExtension};
+use common::protocol::observations::WorkerObservations;
 use common::throttle::ThrottleReport;
 use connector_base::shared::commit_and_stop_signals::UnitStopReason;
 use connector_base::shared::connection::{connection_limit, own_statement_counts};
@@ -210,15 +210,10 @@ impl LeaderSession {
     /// Applies directives from the leader. Returns `None` if they have an older term, otherwise
     /// whether a report must be sent immediately.
     fn apply_directives(&mut self, message: v1::Directives) -> Option<bool> {
-        let read = message.orders().and_then(|throttling| {
-            let extension = message.extension()?;
-            Ok((Directives::try_from(message)?, throttling, extension))
-        });
-        let (directives, throttling, extension) = match read {
-            Ok(read) => read,
+        let directives = match Directives::try_from(message) {
+            Ok(directives) => directives,
             Err(error) => {
-                tracing::error!(%error, "cannot decode the leader's directives; this worker's version may be too \
-                     old");
+                tracing::error!(%error, "cannot decode the leader's directives");
                 return Some(false);
             }
         };
@@ -240,9 +235,17 @@ impl LeaderSession {
         self.parts
             .stats
             .send_if_modified(|stats| stats.worker.replace(worker) != Some(worker));
-        self.apply_extension(&extension);
+        self.dialer.learn(&directives.coordinators);
+        self.parts.runner.enforce_policy(&directives.job_resources);
+        let (shared, throttling) = (&self.parts.shared, directives.throttle);
+        shared
+            .retained_logs
+            .set_jobs(&directives.logs_to_measure, &shared.secrets);
+        shared
+            .deferred_checkpoints
+            .send_replace(directives.deferred_checkpoints);
+        connection_limit::set_shared_servers(&directives.shared_servers);
         // Update the throttles first, so that new work units start with the new limits.
-        let shared = &self.parts.shared;
         shared.throttles.update(directives.term, &throttling.paces);
         shared
             .load_monitor
@@ -257,16 +260,6 @@ impl LeaderSession {
         self.report_history
             .acknowledge(directives.heard, directives.keep_ms, validity);
         Some(has_updates)
-    }
-
-    fn apply_extension(&mut self, extension: &DirectivesExtension) {
-        self.parts.runner.enforce_policy(&extension.job_resources);
-        let logs = &self.parts.shared.retained_logs;
-        logs.set_jobs(&extension.logs_to_measure, &self.parts.shared.secrets);
-        let deferred = &self.parts.shared.deferred_checkpoints;
-        deferred.send_replace(extension.deferred_checkpoints.clone());
-        connection_limit::set_shared_servers(&extension.shared_servers);
-        self.dialer.learn(extension.coordinators.as_ref());
     }
 
     /// Handles one event that is independent of the leader: a work unit event, a shutdown request,
@@ -357,42 +350,43 @@ impl LeaderSession {
             progress: runner.progress(),
             memory_bytes: resident_bytes(),
             seq,
+            throttle: self.throttle_report(),
+            observations: self.observations(),
         };
         let jobs = runner.jobs();
         let contexts = &self.parts.shared.contexts;
-        let packed = v1::Report::pack(report, |job| {
+        v1::Report::pack(report, |job| {
             let uid = jobs
                 .get(&job)
                 .expect("every acknowledgement belongs to a tracked work unit")
                 .clone();
             let resource = contexts.target_url(job, &uid);
             (uid, resource)
-        });
-        let throttle = ThrottleReport {
-            held: self
-                .parts
-                .shared
-                .throttles
-                .applied_limits(&self.parts.shared.lease_validity),
-            seen: self.parts.shared.load_monitor.measurements(),
-            servers: own_statement_counts::counts_by_server(),
-            connections: Some(self.parts.shared.connection_monitor.reports()),
-            process: own_statement_counts::process_id(),
-        };
-        packed.with_extension(&throttle, &self.report_extension())
+        })
     }
 
-    fn report_extension(&self) -> ReportExtension {
-        ReportExtension {
-            supports_groups: true,
-            retained_logs: self.parts.shared.retained_logs.sizes(),
-            server_capacities: self.parts.shared.connection_monitor.capacities(),
-            table_counts: self.parts.runner.table_counts(),
-            downtimes: self.parts.shared.downtimes.by_job(),
-            policy_error: self.parts.shared.policy.load_error(),
-            refused_jobs: self.parts.shared.policy.refused_jobs(),
-            index_builds: self.parts.runner.index_builds(),
-            shard_warnings: self.parts.runner.shard_warnings(),
+    fn throttle_report(&self) -> ThrottleReport {
+        let shared = &self.parts.shared;
+        ThrottleReport {
+            held: shared.throttles.applied_limits(&shared.lease_validity),
+            seen: shared.load_monitor.measurements(),
+            servers: own_statement_counts::counts_by_server(),
+            connections: Some(shared.connection_monitor.reports()),
+            process: own_statement_counts::process_id(),
+        }
+    }
+
+    fn observations(&self) -> WorkerObservations {
+        let (shared, runner) = (&self.parts.shared, &self.parts.runner);
+        WorkerObservations {
+            retained_logs: shared.retained_logs.sizes(),
+            server_capacities: shared.connection_monitor.capacities(),
+            table_counts: runner.table_counts(),
+            downtimes: shared.downtimes.by_job(),
+            policy_error: shared.policy.load_error(),
+            refused_jobs: shared.policy.refused_jobs(),
+            index_builds: runner.index_builds(),
+            shard_warnings: runner.shard_warnings(),
         }
     }
 

@@ -6,8 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use common::base::id::TableNo;
 use common::plan::{Plan, TablePlan};
-use common::protocol::context_extension::JobContextExtension;
-use common::protocol::messages::JobContext;
+use common::protocol::job_context::JobContext;
 use common::schema::Column;
 use tokio::sync::OnceCell;
 
@@ -31,7 +30,6 @@ pub enum PlanScope {
 #[derive(Clone)]
 pub struct LoadedJob {
     context: Arc<JobContext>,
-    pub extension: Arc<JobContextExtension>,
     /// Read when a work unit of this revision first saves rows.
     pub target_only_columns: Arc<OnceCell<TargetOnlyColumns>>,
     /// The whole plan, or only its header if `own_tables` is set.
@@ -50,11 +48,10 @@ impl Deref for LoadedJob {
 }
 
 impl LoadedJob {
-    pub fn from_header(mut context: JobContext, extension: JobContextExtension) -> LoadedJob {
+    pub fn from_header(mut context: JobContext) -> LoadedJob {
         LoadedJob {
             plan: context.plan.take().map(Arc::new),
             context: Arc::new(context),
-            extension: Arc::new(extension),
             target_only_columns: Arc::default(),
             own_tables: Some(TablePlans::new()),
             derived: Arc::default(),

@@ -108,7 +108,7 @@ impl LockYields {
 
 /// Returns whether reverse replication is in its final sync, which `max_write_stop` limits.
 fn is_failback_sync(ctx: &TaskContext) -> bool {
-    let sync = ctx.job.extension.sync.as_ref();
+    let sync = ctx.job.sync.as_ref();
     ctx.job.spec.reverse.is_some() && sync.is_some_and(|sync| sync.mode == SyncMode::NoReplay)
 }
 

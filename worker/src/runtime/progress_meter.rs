@@ -11,7 +11,7 @@ use common::cdc::FollowProgress;
 use common::cdc::table_counts::TableCounts;
 use common::protocol::lease::Lease;
 use common::protocol::messages::{UnitProgress, WaitTimes};
-use common::protocol::session_extension::IndexProgress;
+use common::protocol::observations::IndexProgress;
 use connector_base::shared::clock::now_ms;
 
 use super::replication_lag::LagTracker;

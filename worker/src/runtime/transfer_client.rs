@@ -1,22 +1,20 @@
 //! Uploads catalogs to the leader and downloads plans from it, page by page.
 //!
-//! Timeouts apply to each page, so they do not limit the number of tables. With a coordinator of an
-//! older version, the whole catalog or plan travels in one message.
+//! Timeouts apply to each page, so they do not limit the number of tables.
 
 use std::time::Duration;
 
 use common::base::error_code::{Code, Failure};
 use common::base::id::{JobId, JobUid, TableNo};
-use common::base::limits::{CONTEXT_DEADLINE_MS, MESSAGE_BYTES_MAX};
+use common::base::limits::CONTEXT_DEADLINE_MS;
 use common::plan::pagination::PlanPage;
 use common::plan::{Plan, TablePlan};
-use common::protocol::context_extension::JobContextExtension;
+use common::protocol::job_context::JobContext;
 use common::protocol::lease::Lease;
-use common::protocol::messages::JobContext;
 use common::schema::Catalog;
 use connector_base::{Error, Result};
 use proto::v1;
-use proto::v1::transfer_client::TransferClient as Stub;
+use proto::v1::worker_client::WorkerClient;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::Channel;
@@ -46,9 +44,7 @@ impl TransferClient {
         uid: &JobUid,
         catalog: &mut Catalog,
     ) -> Result<()> {
-        let mut pages = catalog.take_pages().into_iter();
-        let mut index = 0;
-        while let Some(page) = pages.next() {
+        for (index, page) in (0..).zip(catalog.take_pages()) {
             let request = v1::UploadCatalogPageRequest {
                 lease: Some(lease.into()),
                 job_uid: uid.to_string(),
@@ -57,14 +53,8 @@ impl TransferClient {
             };
             let mut retry = Retry::new("upload the catalog of", lease.job);
             while let Err(status) = self.upload_page(request.clone()).await {
-                if index == 0 && status.code() == Grpc::Unimplemented {
-                    catalog.append_page(page);
-                    pages.for_each(|page| catalog.append_page(page));
-                    return Ok(());
-                }
                 retry.wait_after(status).await?;
             }
-            index += 1;
         }
         Ok(())
     }
@@ -75,29 +65,15 @@ impl TransferClient {
             .map(drop)
     }
 
-    /// Fetches a job with the header of its plan. Also returns the whole plan if the coordinator
-    /// cannot send pages.
-    pub async fn fetch_header(
-        &self,
-        job: JobId,
-        uid: &JobUid,
-    ) -> RpcResult<(JobContext, JobContextExtension, Option<Plan>)> {
+    /// Fetches a job with the header of its plan.
+    pub async fn fetch_header(&self, job: JobId, uid: &JobUid) -> RpcResult<JobContext> {
         let request = v1::FetchJobRequest {
             job: job.0,
             job_uid: uid.to_string(),
         };
-        let mut reply = with_timeout(self.stub()?.fetch_job_header(request.clone())).await;
-        let is_whole = matches!(&reply, Err(status) if status.code() == Grpc::Unimplemented);
-        if is_whole {
-            reply =
-                with_timeout(leader_discovery::client(self.channel()?).fetch_job(request)).await;
-        }
-        let json = reply?.into_inner().context;
-        let mut context: JobContext = proto::from_json("context", &json)?;
-        let extension = proto::from_json("context", &json)?;
-        let header = context.plan.as_ref().map(Plan::header);
-        let plan = std::mem::replace(&mut context.plan, header);
-        Ok((context.as_planned(), extension, plan.filter(|_| is_whole)))
+        let reply = with_timeout(self.stub()?.fetch_job(request)).await?;
+        let context: JobContext = proto::from_json("context", &reply.get_ref().context)?;
+        Ok(context.as_planned())
     }
 
     /// Fetches all pages of a job's plan and appends them to its header, `plan`.
@@ -153,17 +129,12 @@ impl TransferClient {
         Ok(pages)
     }
 
-    fn channel(&self) -> RpcResult<Channel> {
-        self.leader.borrow().clone().ok_or_else(|| {
+    fn stub(&self) -> RpcResult<WorkerClient<Channel>> {
+        let channel = self.leader.borrow().clone();
+        channel.map(leader_discovery::client).ok_or_else(|| {
             let failure = Failure::new(Code::NoLeader, "this worker is not connected to a leader");
             proto::failure_to_status(Grpc::Unavailable, &failure)
         })
-    }
-
-    fn stub(&self) -> RpcResult<Stub<Channel>> {
-        Ok(Stub::new(self.channel()?)
-            .max_decoding_message_size(MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(MESSAGE_BYTES_MAX))
     }
 }
 

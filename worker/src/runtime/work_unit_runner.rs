@@ -18,7 +18,7 @@ use common::protocol::lease::{Epoch, Lease, WorkUnit as UnitNo};
 use common::protocol::messages::{
     Ack, Directive, UnitProgress, WorkOrder, WorkUnitOutcome, reconcile,
 };
-use common::protocol::session_extension::IndexProgress;
+use common::protocol::observations::IndexProgress;
 use connector_base::shared::commit_and_stop_signals::{UnitSignal, UnitStopReason, wait_for_stop};
 use futures::future::BoxFuture;
 use tokio::runtime::{Builder, Runtime};

@@ -35,7 +35,6 @@ use futures::future::BoxFuture;
 use self::cdc::spool::retain_log;
 pub(crate) use self::cdc::{DisplacingApplier, may_take_place};
 use self::cdc::{resync, source_failover, start_position, table_swap};
-#[doc(hidden)]
 pub use self::cleanup::abandoned_jobs::{BEYOND_JOB, remove_job};
 use self::cleanup::{abandoned_jobs, reconcile, release_cdc_resources, resolve_transactions};
 use self::copy::snapshot::hold_and_recheck;

@@ -3,10 +3,7 @@
 use super::{GroupKind, GroupMember, merge, server, shards};
 use crate::base::error_code::{Code, Failure};
 use crate::engine::server_url::ServerUrl;
-use crate::spec::job::{Endpoint, JobSpec, JobSpecExtension};
-
-/// A job, ready to be submitted.
-pub type MemberJob = (JobSpec, JobSpecExtension);
+use crate::spec::job::{Endpoint, JobSpec};
 
 /// The keys that turn a job into a group. That job is the *template* of the members: it has the
 /// group's name, the shared options, and the endpoint of the first shard or source.
@@ -60,7 +57,7 @@ impl GroupSpec {
         &self,
         template: &JobSpec,
         databases: &[String],
-    ) -> Result<Vec<MemberJob>, Failure> {
+    ) -> Result<Vec<JobSpec>, Failure> {
         self.validate(template)?;
         let mut kind = self.kind.clone();
         let jobs = match &mut kind {
@@ -99,7 +96,7 @@ impl GroupSpec {
     }
 }
 
-fn configure(mut spec: JobSpec, member: GroupMember) -> Result<MemberJob, Failure> {
+fn configure(mut spec: JobSpec, member: GroupMember) -> Result<JobSpec, Failure> {
     spec.name = member.job_name(member.index);
     match &member.kind {
         GroupKind::Server(_) => {}
@@ -115,9 +112,6 @@ fn configure(mut spec: JobSpec, member: GroupMember) -> Result<MemberJob, Failur
         let what = format!("job {}: {}: {}", spec.name, problem.path, problem.message);
         return Err(Failure::new(Code::Usage, what));
     }
-    let extension = JobSpecExtension {
-        group: Some(member),
-        ..JobSpecExtension::default()
-    };
-    Ok((spec, extension))
+    spec.group = Some(member);
+    Ok(spec)
 }

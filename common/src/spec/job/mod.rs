@@ -3,10 +3,10 @@
 
 pub mod backup_options;
 mod cast_settings;
-mod extension;
 mod failure_remedies;
 mod notifications;
 mod option_diff;
+mod run_inputs;
 mod table_selection;
 mod validation;
 
@@ -15,10 +15,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 pub use self::backup_options::{BackupChainRole, IncrementalBase};
-pub use self::extension::{JobSpecExtension, RewriteOverrides, RewritePreview};
 pub use self::notifications::{NotifyEvent, NotifyOptions, WebhookUrl};
 pub use self::option_diff::{OptionChange, THROTTLE_KEY, diff_specs, is_same_migration};
+pub use self::run_inputs::{RewriteOverrides, RewritePreview};
 pub use super::endpoint::Endpoint;
+use super::group::GroupMember;
 pub use super::transform_rules::SecretRef;
 use super::transform_rules::{TableRule, TypeCast};
 use crate::base::glob_pattern;
@@ -371,6 +372,35 @@ pub struct JobSpec {
     /// submit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reverse: Option<ReverseReplication>,
+    // The remaining fields are the inputs of one run. List a new one in `JobSpec::with_inputs_of`.
+    #[serde(default, skip_serializing_if = "RewriteOverrides::is_default")]
+    pub overrides: RewriteOverrides,
+    /// An unfinished job of another cluster that has this job's source and target swapped.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub opposite_job: Option<JobUid>,
+    /// Makes a verification job the dry run of a resync.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub preview: Option<RewritePreview>,
+    /// For a repair, the source names of the tables whose target rows are of unknown ownership.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub shared_tables: Vec<String>,
+    /// For a repair, whether the client has found the CDC job of these databases.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub knows_cdc_job: bool,
+    /// For a repair, that job if it is applying changes. Only a difference that remains after the
+    /// job has caught up counts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub streaming_job: Option<JobUid>,
+    /// For a repair, whether it also creates the keys and indexes that the target lacks.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub repairs_schema: bool,
+    /// The group of this job, or of the job that it serves.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub group: Option<GroupMember>,
+    /// The sources of all members of a merge. An assessment states them; the coordinator gives a
+    /// member their current addresses.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub merged_sources: Vec<Endpoint>,
 }
 
 fn is_default(throttle: &ThrottleSettings) -> bool {
@@ -450,6 +480,15 @@ impl JobSpec {
             has_added_tables: false,
             reload: None,
             reverse: None,
+            overrides: RewriteOverrides::default(),
+            opposite_job: None,
+            preview: None,
+            shared_tables: Vec::new(),
+            knows_cdc_job: false,
+            streaming_job: None,
+            repairs_schema: false,
+            group: None,
+            merged_sources: Vec::new(),
         }
     }
 

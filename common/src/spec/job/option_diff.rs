@@ -48,7 +48,7 @@ impl fmt::Display for OptionChange {
 type OptionComparison = (&'static str, &'static str, bool);
 
 /// Returns all options that differ between two specifications. Fields that the coordinator sets,
-/// such as `source_failovers`, are not options.
+/// such as `source_failovers`, and the inputs of a run are not options.
 pub fn diff_specs(before: &JobSpec, after: &JobSpec) -> Vec<OptionChange> {
     let change = |at_any_time: bool| {
         move |(key, flag, _): OptionComparison| OptionChange {

@@ -34,7 +34,7 @@ impl State {
         };
         let kept = parent.kept_tables_matching(&spec.include);
         let (mut added, mut planned) = parent.split_added(&spec.include);
-        let mut overrides = parent.extension.overrides;
+        let mut overrides = parent.spec.overrides;
         if failure.table.iter().any(|name| kept.contains(name)) {
             let mut others = &parent.planned_tables_matching(&spec.include) - &kept;
             let new = parent.apart.newcomers.difference(&kept);
@@ -55,8 +55,7 @@ impl State {
         spec.include = added;
         spec.adopt_target();
         let job = self.existing_job(id);
-        job.extension.overrides = overrides;
-        job.apply_options(spec);
+        job.apply_options(JobSpec { overrides, ..spec });
         true
     }
 

@@ -142,8 +142,9 @@ impl State {
             from: None,
             adopt: adopts,
             reverse: None,
-            ..job.spec.clone()
+            ..job.spec.inherited()
         };
+        spec.overrides.allow_mass_delete = adopts && job.spec.overrides.allow_mass_delete;
         job.record_reload_event(ReloadEvent::Started(&spec));
         spec.name = format!("{}/{}", job.spec.name, reload_label(&spec.include));
         spec.reload = Some(ReloadSpec {
@@ -162,9 +163,6 @@ impl State {
             tables: spec.include.clone(),
         };
         let mut reload = Job::new(uid, spec, now);
-        reload.extension.overrides.allow_mass_delete =
-            adopts && job.extension.overrides.allow_mass_delete;
-        reload.extension.group = job.group().cloned();
         reload.begin_phase();
         self.next_job = number;
         self.jobs.insert(JobId(number), reload);

@@ -123,7 +123,6 @@ impl State {
         spec.exclude
             .extend(unrelated.iter().map(|name| exact_pattern(name)));
         let mut stream = Job::new(child_job_uid(&job.uid, number), spec, now);
-        stream.extension.group = job.group().cloned();
         stream.alterations.retained_tables = retained;
         stream.waits = true;
         stream.begin_phase();
@@ -156,7 +155,7 @@ impl State {
                 rules: stream.spec.rules.clone(),
                 reverse: stream.spec.reverse.clone(),
                 source_failovers: stream.spec.source_failovers,
-                ..spec
+                ..spec.with_inputs_of(&stream.spec)
             };
             // Only the leader uses these settings, so replication is not interrupted.
             stream.spec.throttle.clone_from(&spec.throttle);
@@ -254,8 +253,12 @@ impl Job {
     fn reverse_spec(&self, reverse: ReverseReplication, translates: bool) -> JobSpec {
         let plan = self.plan.as_deref().expect("a replicating job has a plan");
         let is_included = |no: TableNo| !self.skips_table(no);
-        let mut spec =
-            reverse_replication_plan::replication_job_spec(&self.spec, plan, is_included, reverse);
+        let mut spec = reverse_replication_plan::replication_job_spec(
+            &self.spec.inherited(),
+            plan,
+            is_included,
+            reverse,
+        );
         if translates {
             reverse_replication_plan::replicate_ddl(&mut spec, &self.spec);
         }

@@ -17,21 +17,22 @@ use common::spec::job::{DriftMode, FollowMode, JobSpec, OptionChange, THROTTLE_K
 use common::spec::job_file::diff_throttle;
 
 impl State {
-    /// Replaces a job's specification with `spec`. If `before` is given, it must equal the current
-    /// specification.
+    /// Replaces a job's options with those of `spec`. If `before` is given, it must have the current
+    /// options.
     pub(crate) fn amend(
         &mut self,
         id: JobId,
-        mut spec: JobSpec,
+        spec: JobSpec,
         before: Option<&JobSpec>,
     ) -> Result<Applied, Rejected> {
         let is_reloading = self.reload_of(id).is_some();
         let job = self.job_mut(id)?;
-        if before.is_some_and(|before| *before != job.spec) {
+        if before.is_some_and(|before| before.options() != job.spec.options()) {
             let what = "the job's options were changed concurrently; try again";
             return Err(Rejected::WrongState(what.to_owned()));
         }
         job.check_not_ended()?;
+        let mut spec = spec.with_inputs_of(&job.spec);
         let changed = diff_specs(&job.spec, &spec);
         let late: Vec<&OptionChange> = { changed.iter() }
             .filter(|change| !change.at_any_time && !job.allows_late_change(change, &spec))
@@ -62,8 +63,7 @@ impl State {
         if spec.notify != job.spec.notify {
             job.notified.clear();
         }
-        let keys = changed.iter().map(|change| change.key.to_owned());
-        let mut options: Vec<String> = keys.collect();
+        let mut options = Vec::from_iter(changed.iter().map(|change| change.key.to_owned()));
         if changed.iter().all(OptionChange::is_leader_only) {
             options.retain(|key| key != THROTTLE_KEY);
             options.extend(diff_throttle(&job.spec.throttle, &spec.throttle));

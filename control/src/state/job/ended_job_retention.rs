@@ -54,7 +54,7 @@ impl RetiredJob {
             source_proof: job.source_proof,
             authority: job.is_followed().then_some(job.authority),
             uid: job.uid,
-            spec: job.spec,
+            spec: job.spec.options(),
         }
     }
 }

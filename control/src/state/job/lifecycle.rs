@@ -16,15 +16,10 @@ use common::plan::Plan;
 use common::protocol::lease::{Epoch, Lease, WorkUnit};
 use common::protocol::snapshot_task::SnapshotResult;
 use common::protocol::task::{TaskKind, TaskResult};
-use common::spec::job::{JobSpec, JobSpecExtension};
+use common::spec::job::JobSpec;
 
 impl State {
-    pub(crate) fn submit_job(
-        &mut self,
-        uid: JobUid,
-        spec: JobSpec,
-        extension: JobSpecExtension,
-    ) -> Result<Applied, Rejected> {
+    pub(crate) fn submit_job(&mut self, uid: JobUid, spec: JobSpec) -> Result<Applied, Rejected> {
         // A retry of a request whose response was lost returns the same job.
         if let Some((id, _)) = self.jobs().find(|(_, job)| job.uid == uid) {
             return Ok(Applied::Job(id));
@@ -38,7 +33,6 @@ impl State {
         let id = JobId(self.next_job);
         let name = spec.name.clone();
         let mut job = Job::new(uid, spec, self.now);
-        job.extension = extension;
         job.begin_phase();
         self.jobs.insert(id, job);
         self.log(Some(id), EventKind::JobSubmitted { name });

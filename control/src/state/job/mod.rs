@@ -49,7 +49,7 @@ use common::row::digest::Digest;
 use common::schema::inventory::Item;
 use common::schema::server_identity::JobServers;
 use common::schema::{Catalog, WriteCounters};
-use common::spec::job::{JobSpec, JobSpecExtension, NotifyEvent};
+use common::spec::job::{JobSpec, NotifyEvent};
 use common::throttle::{ThrottleRecord, ThrottleSettings};
 use common::verify::{DifferingRange, SchemaDifference, TableVerdict};
 
@@ -103,8 +103,10 @@ pub struct TableTotals {
 pub struct Job {
     pub uid: JobUid,
     pub spec: JobSpec,
-    #[serde(default, skip_serializing_if = "JobSpecExtension::is_default")]
-    pub(crate) extension: JobSpecExtension,
+    /// For a restored job, the numbers that its reloads and reverse replication may have had in the
+    /// lost cluster. None of those jobs continues. The list is cleared once their remains are removed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) abandoned_children: Vec<std::ops::Range<u64>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) membership: Option<Membership>,
     /// The job file's limits, while `sterna set` overrides them in `spec`.
@@ -397,7 +399,7 @@ impl Job {
         Job {
             uid,
             spec,
-            extension: JobSpecExtension::default(),
+            abandoned_children: Vec::new(),
             membership: None,
             declared_throttle: None,
             revision: 0,

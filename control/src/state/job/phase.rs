@@ -5,9 +5,12 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 /// The current phase of a job, as recorded in the replicated state.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 pub enum Phase {
     /// Preflight checks and catalog inspection. Ends with the result of the inspect task.
+    #[default]
     Checking,
     /// The leader builds the plan. Ends with `AdoptPlan` or `RefusePlan`.
     Planning,

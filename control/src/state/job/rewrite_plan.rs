@@ -10,7 +10,7 @@ use crate::state::{Job, Phase};
 use common::base::error_code::Failure;
 use common::base::id::TableNo;
 use common::cdc::StaleCause;
-use common::protocol::context_extension::RewriteStage;
+use common::protocol::job_context::RewriteStage;
 use common::protocol::task::{TaskKind, TaskResult};
 use common::spec::job::{JobPurpose, RewritePreview};
 use common::verify::deletion_limit::{self, PlannedChanges};
@@ -185,7 +185,7 @@ impl Job {
                     (table, changes)
                 });
                 deletion_limit::check(&self.spec, tables.clone())?;
-                let is_preview = self.extension.preview == Some(RewritePreview::Adoption);
+                let is_preview = self.spec.preview == Some(RewritePreview::Adoption);
                 if is_preview || (self.spec.adopt && !self.rewrite.has_adopted) {
                     deletion_limit::check_adoption(&self.spec, tables)?;
                 }
@@ -198,7 +198,7 @@ impl Job {
     /// Returns where rows were saved or, for a dry run, why the real run would stop.
     pub(crate) fn rewrite_notes(&self) -> Vec<String> {
         let is_repair = matches!(self.spec.purpose, JobPurpose::Repair(_));
-        let is_dry_run = self.extension.preview.is_some() || (is_repair && self.only_reads());
+        let is_dry_run = self.spec.preview.is_some() || (is_repair && self.only_reads());
         if !is_dry_run {
             return self.rewrite.notes.iter().cloned().collect();
         }
@@ -213,7 +213,7 @@ impl Job {
         let mut notes = Vec::from_iter(
             refusal.map(|it| format!("{}; this requires --allow-mass-delete", it.what)),
         );
-        if matches!(self.extension.preview, Some(RewritePreview::Resync(_))) {
+        if matches!(self.spec.preview, Some(RewritePreview::Resync(_))) {
             let altered = self.changed.iter().filter(|it| it.kind == "column");
             let altered = BTreeSet::from_iter(altered.map(|it| &it.object));
             notes.extend(altered.into_iter().map(|table| format!(

@@ -20,7 +20,7 @@ const AUTOMATIC_STARTS_MAX: u32 = 3;
 impl State {
     /// Handles a user's request. A failed job resumes, and an unfinished resync continues unless it
     /// has lost its own position. After a cutover, the inactive side is resynced from the active one.
-    fn request_resync(&mut self, id: JobId) -> Result<Applied, Rejected> {
+    fn start_or_continue_resync(&mut self, id: JobId) -> Result<Applied, Rejected> {
         let id = self.syncing_job(id)?;
         let job = self.job_mut(id)?;
         // A resync cannot skip a table, so the row would end all replication.
@@ -52,13 +52,13 @@ impl State {
         Ok(Applied::Done)
     }
 
-    /// Like [`State::request_resync`]. The `overrides` last until another resync begins.
-    pub(crate) fn request_resync_with(
+    /// Handles the user's request for a resync. The `overrides` last until another resync begins.
+    pub(crate) fn request_resync(
         &mut self,
         id: JobId,
         overrides: RewriteOverrides,
     ) -> Result<Applied, Rejected> {
-        let applied = self.request_resync(id)?;
+        let applied = self.start_or_continue_resync(id)?;
         let id = self.stream_of(id).map_or(id, |(stream, _)| stream);
         let job = self.existing_job(id);
         match job.sync_mode() {
@@ -67,7 +67,7 @@ impl State {
                 .overrides
                 .get_or_insert_default()
                 .merge(overrides),
-            _ => job.extension.overrides.merge(overrides),
+            _ => job.spec.overrides.merge(overrides),
         }
         // Repeat the reloads that the safeguards of an earlier resync have stopped.
         let stopped = job.not_reloaded.iter().filter(|(_, it)| is_safeguard(it));
@@ -86,7 +86,7 @@ impl State {
             Some(origin) => RewritePreview::Resync(Box::new(origin)),
             None => RewritePreview::Adoption,
         };
-        Ok((job.spec.redacted(), preview))
+        Ok((job.spec.inherited().redacted(), preview))
     }
 
     /// Starts a resync instead of failing the job, if the job asks for that. Returns whether it did.
@@ -115,7 +115,7 @@ impl State {
         job.begin_sync(SyncMode::NewPosition, BTreeMap::new());
         job.rewrite.is_automatic = failure.is_some();
         job.tables.record_all(SyncEvent::Replaced);
-        job.extension.overrides = RewriteOverrides::default();
+        job.spec.overrides = RewriteOverrides::default();
         job.failover.abandon();
         self.invalidate_verifications(id);
         self.stop_reading(id);

@@ -121,7 +121,7 @@ impl Job {
             .running_sync()
             .filter(|it| it.mode != SyncMode::NewPosition && self.spec.purpose.is_migration())
         else {
-            return self.extension.overrides;
+            return self.spec.overrides;
         };
         let mut overrides = sync.overrides.unwrap_or_default();
         if !self

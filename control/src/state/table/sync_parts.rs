@@ -10,7 +10,7 @@ use crate::state::{Job, Phase, ResyncStep};
 use common::base::error_code::{Code, Failure};
 use common::base::id::TableNo;
 use common::cdc::StaleCause;
-use common::protocol::context_extension::RewriteStage;
+use common::protocol::job_context::RewriteStage;
 use common::protocol::lease::Epoch;
 use common::protocol::recovery_task::{ResyncPart, ResyncTask, RewrittenRows};
 use common::protocol::table_sync::SyncMode;

@@ -200,7 +200,7 @@ impl Job {
         }
         let has_keys =
             |task: &Task| task.kind == TaskKind::Objects && task.stage == TaskStage::Done;
-        if self.extension.repairs_schema && !self.tasks.iter().any(has_keys) {
+        if self.spec.repairs_schema && !self.tasks.iter().any(has_keys) {
             self.add_task(TaskKind::Objects);
             return true;
         }

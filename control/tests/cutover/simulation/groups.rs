@@ -8,7 +8,7 @@ use common::cutover::{CutoverOperation, Hook, HookKind, HookRun, Side, WriteBloc
 use common::protocol::lease::{Lease, WorkUnit};
 use common::protocol::task::{TaskKind, TaskResult};
 use common::spec::group::{DatabaseSelection, GroupKind, GroupMember, ShardMap, ShardMethod};
-use common::spec::job::{Endpoint, JobSpec, JobSpecExtension};
+use common::spec::job::{Endpoint, JobSpec};
 use control::state::Entry;
 use control::state::{
     Applied, Command, CutoverStep, Intent, Job, OperatorRequest, Phase, Rejected, SwitchRequest,
@@ -73,19 +73,15 @@ impl CutoverWorld {
             spec.cutover.release = Some(hook);
             spec.cutover.stop = stop.clone();
             spec.cutover.max_write_stop_ms = 10_000;
-            let extension = JobSpecExtension {
-                group: Some(GroupMember::new(
-                    "shop".to_owned(),
-                    index,
-                    labels.clone(),
-                    kind.clone(),
-                )),
-                ..JobSpecExtension::default()
-            };
+            spec.group = Some(GroupMember::new(
+                "shop".to_owned(),
+                index,
+                labels.clone(),
+                kind.clone(),
+            ));
             (
                 JobUid::parse(&name.repeat(32)).expect("32 hex digits"),
                 spec,
-                extension,
             )
         };
         let members = labels.iter().enumerate().map(member).collect();
@@ -198,7 +194,7 @@ impl CutoverWorld {
     }
 
     fn group_phase(&self) -> Option<Phase> {
-        group_status(&self.model.state, "shop", &self.model.view).map(|(it, _)| it.phase)
+        group_status(&self.model.state, "shop", &self.model.view).map(|group| group.phase)
     }
 
     fn until_all(&mut self, test: impl Fn(&Job) -> bool) {
@@ -438,8 +434,7 @@ fn verification_progress_covers_all_members() {
     };
     world.model.apply(complete).expect("all members replicate");
     world.run_until("verification percentage", |world| {
-        let (_, group) =
-            group_status(&world.model.state, "shop", &world.model.view).expect("a group");
+        let group = group_status(&world.model.state, "shop", &world.model.view).expect("a group");
         group
             .steps
             .iter()

@@ -273,6 +273,8 @@ impl CutoverWorld {
                 progress: progress.collect(),
                 memory_bytes: 0,
                 seq: 1,
+                throttle: Default::default(),
+                observations: Default::default(),
             };
             self.model.view.see(worker, &report);
         }

@@ -118,6 +118,7 @@ impl ModelCluster {
                     self_stop_ms,
                     heard: session.last_seq,
                     keep_ms: limits.keep_ms(),
+                    ..Directives::default()
                 };
                 due.push((*stream, directives));
                 session.sent = Some((now, outline));

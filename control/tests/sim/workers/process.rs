@@ -156,6 +156,8 @@ impl WorkerProcess {
             progress: Vec::new(),
             memory_bytes: 0,
             seq: self.sent.len() as u64,
+            throttle: Default::default(),
+            observations: Default::default(),
         };
         if self.bugs.has(Bug::SaysOnce) {
             self.units.values_mut().for_each(|unit| unit.outcome = None);

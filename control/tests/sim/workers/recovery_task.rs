@@ -117,7 +117,7 @@ impl RecoveryTask {
         let bugs = wire.target.bugs;
         if !self.has_fence {
             let job = source.state.job(lease.job).expect("jobs are never removed");
-            self.sync = source.state.context_extension(job).sync.unwrap_or_default();
+            self.sync = source.state.job_context(job).sync.unwrap_or_default();
             let (abandoned, own): (&[u32], Vec<u32>) = match task {
                 ResyncTask::Repair(part) => (&[], vec![part.lane]),
                 ResyncTask::Start {

@@ -36,7 +36,7 @@
 {{- if and (gt $old 2) (le (mul 2 $new) $old) -}}
 {{- fail (printf "lower coordinator.replicas from %d to %d in smaller steps: see docs/operations/kubernetes.md" $old $new) -}}
 {{- end -}}
-{{- /* A rolling update would wait forever, because different versions cannot form a cluster. */ -}}
+{{- /* A rolling update would wait forever, because the other coordinators refuse a new version. */ -}}
 {{- $image := include "sterna.image" (merge (dict "role" "coordinator") $) -}}
 {{- if and $old (not $.Values.stopped) (ne $image (first .spec.template.spec.containers).image) -}}
 {{- fail "the coordinators' image cannot change while they run: first upgrade with --set stopped=true, then without it" -}}

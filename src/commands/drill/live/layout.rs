@@ -5,7 +5,7 @@
 use common::base::error_code::{Code, Failure};
 use common::cutover::Side;
 use common::engine::server_url::ServerUrl;
-use common::spec::group::expansion::{GroupSpec, MemberJob};
+use common::spec::group::expansion::GroupSpec;
 use common::spec::group::{DatabaseSelection, GroupKind, ShardBounds, ShardMap, ShardMethod};
 use common::spec::job::{Endpoint, JobSpec};
 
@@ -68,14 +68,14 @@ impl Layout {
 impl LiveDatabases {
     /// Expands `spec`, a job for the first databases. Only the last shard keeps the address of its
     /// target, so that cutting that relay leaves the other shards reachable.
-    pub fn jobs(&self, spec: JobSpec) -> Result<Vec<MemberJob>> {
+    pub fn jobs(&self, spec: JobSpec) -> Result<Vec<JobSpec>> {
         let targets = &self.endpoints[Side::Target as usize];
         let urls = targets
             .iter()
             .filter_map(|target| ServerUrl::parse(&target.url));
         let names = Vec::from_iter(urls.map(|url| url.database()));
         match self.layout {
-            Layout::Job => Ok(vec![(spec, Default::default())]),
+            Layout::Job => Ok(vec![spec]),
             Layout::Server(_) => {
                 let mut selection = DatabaseSelection::default();
                 selection.include.push(format!("{}*", names[0]));

@@ -99,7 +99,7 @@ impl<'a> Migration<'a> {
             });
         }
         let mut jobs = databases.jobs(spec)?;
-        let specs = Vec::from_iter(jobs.iter_mut().map(|(spec, _)| spec));
+        let specs = Vec::from_iter(&mut jobs);
         cluster.worker_setup = databases
             .first
             .for_workers(specs, &cluster.dir, hook_rule)?;
@@ -107,7 +107,7 @@ impl<'a> Migration<'a> {
         print_addresses(cluster, name, log);
         cluster.start_workers(&WORKERS, "").await?;
         if databases.layout == Layout::Job {
-            cluster.client.submit(&jobs[0].0, &job.0).await?;
+            cluster.client.submit(&jobs[0], &job.0).await?;
         } else {
             Box::pin(cluster.client.submit_group(&jobs, &job.0)).await?;
         }

@@ -17,6 +17,8 @@ use tonic_prost::ProstCodec;
 
 use super::certificates::CERTIFICATE_HOST;
 
+/// A coordinator serves only the gRPC clients that name its version.
+pub const USER_AGENT: &str = concat!("sterna/", env!("CARGO_PKG_VERSION"));
 /// The same timeouts that the CLI uses.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(10_000);
@@ -40,6 +42,7 @@ struct JobRequest {
     job: String,
 }
 
+/// `JsonReply` in `admin.proto`. A `Page` has the same encoding.
 #[derive(prost::Message)]
 struct JsonReply {
     #[prost(bytes = "vec", tag = "1")]
@@ -55,8 +58,8 @@ pub async fn query_admin(
     for address in addresses {
         let answer =
             tokio::time::timeout(RESPONSE_TIMEOUT, query_coordinator(address, tls, question)).await;
-        if let Ok(Some(answer)) = answer {
-            return serde_json::from_slice(&answer.json).ok();
+        if let Ok(Some(json)) = answer {
+            return serde_json::from_slice(&json).ok();
         }
     }
     None
@@ -67,12 +70,12 @@ async fn query_coordinator(
     address: &str,
     tls: Option<&Arc<ClientConfig>>,
     question: AdminQuery<'_>,
-) -> Option<JsonReply> {
+) -> Option<Vec<u8>> {
     let (path, job) = match question {
-        AdminQuery::Job(job) => ("/sterna.v1.Admin/GetJob", job),
-        AdminQuery::Spec(job) => ("/sterna.v1.Admin/GetSpec", job),
-        AdminQuery::Workers => ("/sterna.v1.Admin/ListWorkers", ""),
-        AdminQuery::Peers => ("/sterna.v1.Admin/ListPeers", ""),
+        AdminQuery::Job(job) => ("/sterna.cluster.v1.Admin/GetJob", job),
+        AdminQuery::Spec(job) => ("/sterna.cluster.v1.Admin/GetSpec", job),
+        AdminQuery::Workers => ("/sterna.cluster.v1.Admin/ListWorkers", ""),
+        AdminQuery::Peers => ("/sterna.cluster.v1.Admin/ListPeers", ""),
     };
     let channel = connect(address, tls).await?;
     let mut admin = Grpc::new(channel).max_decoding_message_size(usize::MAX);
@@ -80,18 +83,22 @@ async fn query_coordinator(
     let request = Request::new(JobRequest {
         job: job.to_owned(),
     });
-    let reply = admin.unary(
+    // A single reply is a stream of one message.
+    let reply = admin.server_streaming(
         request,
         path.parse().expect("a path"),
-        ProstCodec::default(),
+        ProstCodec::<JobRequest, JsonReply>::default(),
     );
-    Some(reply.await.ok()?.into_inner())
+    let (mut pages, mut json) = (reply.await.ok()?.into_inner(), Vec::new());
+    while let Some(page) = pages.message().await.ok()? {
+        json.extend(page.json);
+    }
+    Some(json)
 }
 
 async fn connect(address: &str, tls: Option<&Arc<ClientConfig>>) -> Option<Channel> {
     let endpoint = Endpoint::from_shared(format!("http://{address}")).expect("an address");
-    let agent = concat!("sterna/", env!("CARGO_PKG_VERSION"));
-    let endpoint = endpoint.user_agent(agent).expect("a header value");
+    let endpoint = endpoint.user_agent(USER_AGENT).expect("a header value");
     let endpoint = endpoint.connect_timeout(CONNECT_TIMEOUT);
     let Some(tls) = tls else {
         return endpoint.connect().await.ok();

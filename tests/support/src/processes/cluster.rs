@@ -18,8 +18,6 @@ pub struct Cluster {
     pub slots: u32,
     /// Additional arguments for every coordinator.
     pub coordinator_args: Vec<String>,
-    /// The program of processes that start from now on, instead of the one under test.
-    pub binary: Option<String>,
     /// Set if processes and commands that start from now on use TLS.
     authority: Option<TestAuthority>,
     env: Vec<(String, String)>,
@@ -61,7 +59,6 @@ impl Cluster {
             workers: Vec::new(),
             slots: 4,
             coordinator_args: Vec::new(),
-            binary: None,
             authority: None,
             env: Vec::new(),
             coordinator_env: Vec::new(),
@@ -112,10 +109,7 @@ impl Cluster {
     }
 
     fn process(&self, args: &[&str]) -> Sterna {
-        match &self.binary {
-            Some(binary) => Sterna::other_binary(binary, self.dir.path(), args),
-            None => Sterna::new(self.dir.path(), args),
-        }
+        Sterna::new(self.dir.path(), args)
     }
 
     /// Adds the arguments and environment variables that all coordinators share.

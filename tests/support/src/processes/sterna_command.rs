@@ -50,7 +50,7 @@ impl Sterna {
         Sterna::other_binary(&binary(), dir, args)
     }
 
-    /// Like [`Sterna::new`], for another build of the program.
+    /// Like [`Sterna::new`], for another program.
     pub fn other_binary(path: &str, dir: &Path, args: &[&str]) -> Sterna {
         Sterna::from_command(Command::new(path), dir, args)
     }

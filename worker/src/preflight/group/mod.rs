@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use common::base::error_code::{Code, Failure};
 use common::plan::preflight_result::{Check, CheckScope};
 use common::spec::group::GroupKind;
-use common::spec::job::{Endpoint, FollowMode, JobSpec, JobSpecExtension};
+use common::spec::job::{Endpoint, FollowMode, JobSpec};
 use connector_base::shared::connection::secrets::Secrets;
 use connector_base::shared::preflight::check_result_builders::{check_not_run, with_fixes};
 use connector_base::{Connector, Error, Result};
@@ -17,20 +17,19 @@ use super::same_database::ensure_distinct;
 use crate::connector;
 
 /// Runs the group-wide checks of all members.
-pub async fn check_members(
-    members: &[(JobSpec, JobSpecExtension)],
-    secrets: &Secrets,
-) -> Vec<Check> {
-    let sources = Vec::from_iter(members.iter().map(|(spec, _)| spec.source.clone()));
+pub async fn check_members(members: &[JobSpec], secrets: &Secrets) -> Vec<Check> {
+    let sources = Vec::from_iter(members.iter().map(|spec| spec.source.clone()));
     let mut found = Box::pin(check_endpoints(members, secrets)).await;
-    for (spec, extension) in members {
-        let mut extension = extension.clone();
-        extension.merged_sources.clone_from(&sources);
+    for spec in members {
+        let spec = &JobSpec {
+            merged_sources: sources.clone(),
+            ..spec.clone()
+        };
         found.extend(Box::pin(server::check_creation(spec, secrets)).await);
-        found.extend(Box::pin(check_member(spec, &extension, secrets)).await);
+        found.extend(Box::pin(check_member(spec, secrets)).await);
     }
-    if let Some((spec, extension)) = members.first()
-        && let Some(primary) = &extension.group
+    if let Some(spec) = members.first()
+        && let Some(primary) = &spec.group
     {
         found.extend(server::check_downtime(spec, primary));
     }
@@ -44,10 +43,7 @@ pub async fn check_members(
 }
 
 /// Checks that the members' databases are distinct, and that their servers have enough slots.
-pub(crate) async fn check_endpoints(
-    members: &[(JobSpec, JobSpecExtension)],
-    secrets: &Secrets,
-) -> Vec<Check> {
+pub(crate) async fn check_endpoints(members: &[JobSpec], secrets: &Secrets) -> Vec<Check> {
     let mut found = Box::pin(check_streams(members, secrets)).await;
     if let Err(error) = Box::pin(ensure_distinct_members(members, secrets)).await
         && error.failure.code == Code::TargetIsSource
@@ -62,14 +58,11 @@ pub(crate) async fn check_endpoints(
 }
 
 /// Fails if two shards or merged sources are one database under different addresses.
-async fn ensure_distinct_members(
-    members: &[(JobSpec, JobSpecExtension)],
-    secrets: &Secrets,
-) -> Result<()> {
+async fn ensure_distinct_members(members: &[JobSpec], secrets: &Secrets) -> Result<()> {
     let mut earlier: Vec<(&Endpoint, Box<dyn Connector>)> = Vec::new();
-    for (spec, _) in members
+    for spec in members
         .iter()
-        .filter(|(it, _)| it.fills_shard() || it.is_merged())
+        .filter(|it| it.fills_shard() || it.is_merged())
     {
         let own = if spec.fills_shard() {
             &spec.target
@@ -96,16 +89,8 @@ async fn ensure_distinct_members(
 }
 
 /// Runs one member's share of the checks, before any member has created a table.
-pub(crate) async fn check_member(
-    spec: &JobSpec,
-    extension: &JobSpecExtension,
-    secrets: &Secrets,
-) -> Vec<Check> {
-    let Some(member) = extension
-        .group
-        .as_ref()
-        .filter(|_| spec.loads_live_database())
-    else {
+pub(crate) async fn check_member(spec: &JobSpec, secrets: &Secrets) -> Vec<Check> {
+    let Some(member) = spec.group.as_ref().filter(|_| spec.loads_live_database()) else {
         return Vec::new();
     };
     let checked = match &member.kind {
@@ -113,7 +98,7 @@ pub(crate) async fn check_member(
             Box::pin(server::check_selection(spec, member, selection, secrets)).await
         }
         GroupKind::Merge(map) => {
-            let sources = extension.merged_sources.as_slice();
+            let sources = spec.merged_sources.as_slice();
             let merge = merge::MergedSource {
                 spec,
                 member,
@@ -129,13 +114,8 @@ pub(crate) async fn check_member(
 }
 
 /// Checks that each server has room for the change streams of all members at once.
-async fn check_streams(members: &[(JobSpec, JobSpecExtension)], secrets: &Secrets) -> Vec<Check> {
-    let live = Vec::from_iter(
-        members
-            .iter()
-            .map(|it| &it.0)
-            .filter(|it| it.follow == FollowMode::Live),
-    );
+async fn check_streams(members: &[JobSpec], secrets: &Secrets) -> Vec<Check> {
+    let live = Vec::from_iter(members.iter().filter(|it| it.follow == FollowMode::Live));
     let sources = Vec::from_iter(live.iter().map(|it| &it.source));
     let targets = Vec::from_iter(
         live.iter()

@@ -459,7 +459,7 @@ impl<'a> CdcTask<'a> {
         let has_vanished = known
             .difference(&found.newcomers)
             .any(|name| !self.ctx.job.spec.excludes(name));
-        let has_cleaned_up = !self.ctx.job.extension.options.abandoned_children.is_empty();
+        let has_cleaned_up = !self.ctx.job.abandoned_children.is_empty();
         let has_news =
             newly_suspended || has_vanished || has_cleaned_up || !found.newcomers.is_subset(known);
         self.to == CdcStopPoint::Open

@@ -112,7 +112,7 @@ impl CdcProgressReporter {
 /// Returns the delay that spreads the polls of a group. Each poll takes a connection, and the
 /// streams of a group start at the same moment.
 fn poll_offset(ctx: &TaskContext) -> Duration {
-    let group = ctx.job.extension.options.group.as_ref();
+    let group = ctx.job.spec.group.as_ref();
     Duration::from_millis(group.map_or(0, |it| {
         limits::FOLLOW_LOG_STATE_MS * it.index as u64 / it.members.len() as u64
     }))

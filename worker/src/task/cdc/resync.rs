@@ -44,7 +44,7 @@ pub async fn run(ctx: &TaskContext, task: ResyncTask) -> Result<TaskResult> {
             abandoned_lanes,
         } => {
             fence_lanes(ctx, &abandoned_lanes).await?;
-            let (_, current) = ctx
+            let current = ctx
                 .shared
                 .contexts
                 .fetch_current(ctx.lease.job, &ctx.job)
@@ -78,7 +78,7 @@ async fn run_step(
     resynced: Resynced,
 ) -> Result<TaskResult> {
     let contexts = &ctx.shared.contexts;
-    let (_, current) = contexts.fetch_current(ctx.lease.job, &ctx.job).await?;
+    let current = contexts.fetch_current(ctx.lease.job, &ctx.job).await?;
     let (sync, plan) = (current.sync.unwrap_or_default(), ctx.plan()?);
     let step = match sync.step {
         Some((task, step)) if ctx.lease.unit == WorkUnit::Task(task) => step,

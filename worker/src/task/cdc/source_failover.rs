@@ -81,7 +81,7 @@ async fn prove(ctx: &TaskContext, task: &FailoverTask) -> Result<String> {
         position: task.from.position.clone(),
         ..Checkpoint::default()
     });
-    let sync = ctx.job.extension.sync.as_ref();
+    let sync = ctx.job.sync.as_ref();
     let synced = sync
         .map(|it| it.stale_tables(&checkpoint))
         .unwrap_or_default();

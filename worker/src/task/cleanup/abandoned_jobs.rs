@@ -22,7 +22,7 @@ pub const BEYOND_JOB: u32 = 1 << 30;
 /// Removes the replication slots, prepared transactions, staging tables and metadata of the job's
 /// abandoned children. Idempotent.
 pub(crate) async fn remove(ctx: &TaskContext) -> Result<()> {
-    let numbers = &ctx.job.extension.options.abandoned_children;
+    let numbers = &ctx.job.abandoned_children;
     if numbers.is_empty() {
         return Ok(());
     }

@@ -115,10 +115,10 @@ async fn archive_notes(ctx: &TaskContext, completes: bool) -> Result<Notes> {
     let mut notes = Notes::default();
     if completes && ctx.job.spec.target.is_archive() {
         let current = ctx.shared.contexts.fetch_current(ctx.lease.job, &ctx.job);
-        let extension = Box::pin(current).await?.1;
-        notes.items = extension.omitted;
+        let current = Box::pin(current).await?;
+        notes.items = current.omitted;
         if ctx.plan()?.snapshot {
-            notes.texts = extension.inconsistency_notes;
+            notes.texts = current.inconsistency_notes;
         }
     }
     Ok(notes)

@@ -94,7 +94,7 @@ pub(crate) async fn write_at_completion(ctx: &TaskContext) -> Result<()> {
         return Ok(());
     }
     let current = ctx.shared.contexts.fetch_current(ctx.lease.job, &ctx.job);
-    if Box::pin(current).await?.1.has_switched {
+    if Box::pin(current).await?.has_switched {
         return Ok(());
     }
     let work = write_block_request(ctx, ctx.whole_plan().await?.tables.clone(), Side::Target);

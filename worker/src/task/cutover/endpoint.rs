@@ -23,7 +23,7 @@ use crate::runtime::work_unit_context::TaskContext;
 const UNWATCHED_TABLE: &str = "sterna_unwatched";
 
 pub(super) fn group_of(ctx: &TaskContext) -> Option<&GroupMember> {
-    ctx.job.extension.options.group.as_ref()
+    ctx.job.spec.group.as_ref()
 }
 
 /// Returns the kind of the job's group, as hooks receive it.

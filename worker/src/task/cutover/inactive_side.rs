@@ -9,7 +9,7 @@ use crate::runtime::work_unit_context::TaskContext;
 /// Fails if the target of a reverse replication job has no enabled write block. A server that lost
 /// the block may also lack the last writes before the switch, so a failback to it is unsafe.
 pub(crate) async fn require_write_block(ctx: &TaskContext) -> Result<()> {
-    let Some(owner) = &ctx.job.extension.blocking_job else {
+    let Some(owner) = &ctx.job.blocking_job else {
         return Ok(());
     };
     let target = ctx.target()?;

@@ -11,7 +11,6 @@ use common::base::error_code::{Code, Failure};
 use common::base::id::JobUid;
 use common::cutover::{Side, WriteBlockMethod};
 use common::spec::group::GroupMember;
-use common::spec::group::expansion::MemberJob;
 use common::spec::job::JobSpec;
 use connector_base::api::write_block::{InstalledWriteBlock, WriteBlockListing};
 use connector_base::shared::connection::secrets::Secrets;
@@ -197,11 +196,11 @@ pub struct BlockedJobs {
 
 impl BlockedJobs {
     /// Reads the write blocks of all databases, without changing anything. The primary comes first.
-    pub async fn inspect(jobs: &[MemberJob], secrets: &Secrets) -> Result<BlockedJobs> {
+    pub async fn inspect(jobs: &[JobSpec], secrets: &Secrets) -> Result<BlockedJobs> {
         let (mut pairs, mut open, mut blocked_last) =
             (Vec::<BlockedPair>::new(), Vec::new(), Vec::new());
-        for (spec, extension) in jobs {
-            let group = extension.group.as_ref();
+        for spec in jobs {
+            let group = spec.group.as_ref();
             let is_optional = group.is_some_and(|it| it.shared_side().is_none());
             let pair = match BlockedPair::inspect_member(spec, group, secrets).await {
                 // The database was created after the group had started.

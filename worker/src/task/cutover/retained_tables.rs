@@ -36,7 +36,7 @@ impl Retained {
             return Ok(None);
         }
         let current = ctx.shared.contexts.fetch_current(ctx.lease.job, &ctx.job);
-        let recorded = Box::pin(current).await?.1.retained_tables;
+        let recorded = Box::pin(current).await?.retained_tables;
         if recorded.is_empty() {
             return Ok(None);
         }

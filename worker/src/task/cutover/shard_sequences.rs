@@ -67,7 +67,7 @@ pub async fn interleave_at_completion(ctx: &TaskContext, altered: Option<Arc<Pla
         return Ok(());
     }
     let current = ctx.shared.contexts.fetch_current(ctx.lease.job, &ctx.job);
-    if Box::pin(current).await?.1.has_switched {
+    if Box::pin(current).await?.has_switched {
         return Ok(());
     }
     let plan = match altered {

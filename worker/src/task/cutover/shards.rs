@@ -86,9 +86,9 @@ async fn read_shard_generators(
     own: &CutoverEndpoint,
     count: usize,
 ) -> Result<(ShardGenerators, Vec<ShardGenerators>)> {
-    let (_, current) = Box::pin(ctx.shared.contexts.fetch_current(ctx.lease.job, &ctx.job)).await?;
+    let current = Box::pin(ctx.shared.contexts.fetch_current(ctx.lease.job, &ctx.job)).await?;
     let mut earlier = Vec::new();
-    for endpoint in current.options.merged_sources.iter().take(count) {
+    for endpoint in current.spec.merged_sources.iter().take(count) {
         let source = connector::open(endpoint, &ctx.shared.secrets)?;
         earlier.push(read_generators(&*source, &own.work).await?);
     }
@@ -117,7 +117,7 @@ pub(crate) async fn continue_merged_sequences(
         return Ok(());
     }
     let current = ctx.shared.contexts.fetch_current(ctx.lease.job, &ctx.job);
-    if Box::pin(current).await?.1.has_switched {
+    if Box::pin(current).await?.has_switched {
         return Ok(());
     }
     let plan = match altered {
@@ -157,7 +157,7 @@ pub(super) async fn compare_reference_tables(
     if planned.is_empty() {
         return Ok(None);
     }
-    let (_, current) = Box::pin(ctx.shared.contexts.fetch_current(ctx.lease.job, &ctx.job)).await?;
+    let current = Box::pin(ctx.shared.contexts.fetch_current(ctx.lease.job, &ctx.job)).await?;
     let missing = || Error::permanent(Code::Internal, "the first shard is unknown");
     let primary = connector::open(
         current.first_shard.as_deref().ok_or_else(missing)?,

@@ -106,7 +106,7 @@ pub(super) async fn describe(ctx: &TaskContext) -> Result<Option<String>> {
     };
     let (contexts, id, whole) = (&ctx.shared.contexts, reverse.of, PlanScope::Whole);
     let cached = Box::pin(contexts.get(id, uid, 0, &whole)).await?;
-    let (current, _) = Box::pin(contexts.fetch_current(id, &cached)).await?;
+    let current = Box::pin(contexts.fetch_current(id, &cached)).await?;
     let job = Box::pin(contexts.get(id, uid, current.revision, &whole)).await?;
     let member = TaskContext { job, ..ctx.clone() };
     let (database, active) = (ctx.source()?, reverse.feeds.other());

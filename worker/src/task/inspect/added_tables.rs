@@ -114,16 +114,13 @@ async fn parent_context(
 ) -> Result<(TaskContext, BTreeSet<TableNo>)> {
     let (contexts, id, whole) = (&ctx.shared.contexts, reload.of, PlanScope::Whole);
     let cached = contexts.get(id, &reload.uid, 0, &whole).await?;
-    let (current, extension) = contexts.fetch_current(id, &cached).await?;
+    let current = contexts.fetch_current(id, &cached).await?;
     let parent = contexts
         .get(id, &reload.uid, current.revision, &whole)
         .await?;
     let checkpoint = target.writable()?.follow_mark(&reload.uid).await?;
     let job = Arc::new(parent.with_altered(&checkpoint.unwrap_or_default().altered));
-    Ok((
-        TaskContext { job, ..ctx.clone() },
-        extension.suspended_tables,
-    ))
+    Ok((TaskContext { job, ..ctx.clone() }, current.suspended_tables))
 }
 
 /// Returns the `names` under which the target finds the job's copy of another source table, as after

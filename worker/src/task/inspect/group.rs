@@ -5,7 +5,7 @@ use common::plan::preflight_result::Check;
 use common::plan::scope::unrelated_databases;
 use common::schema::Catalog;
 use common::spec::group::GroupKind;
-use common::spec::job::{FollowMode, JobSpec, JobSpecExtension};
+use common::spec::job::{FollowMode, JobSpec};
 use connector_base::Result;
 
 use crate::databases;
@@ -16,26 +16,21 @@ use crate::runtime::work_unit_context::TaskContext;
 /// Fails if one of the member's checks does, and otherwise returns them.
 pub async fn require_checks(ctx: &TaskContext) -> Result<Vec<Check>> {
     let (job, secrets) = (&ctx.job, &ctx.shared.secrets);
-    let members = job.extension.starting_members.iter().cloned();
-    let members = Vec::from_iter(members.map(|(source, target)| {
-        (
-            JobSpec {
-                source,
-                target,
-                ..job.spec.clone()
-            },
-            JobSpecExtension::default(),
-        )
+    let members = job.starting_members.iter().cloned();
+    let members = Vec::from_iter(members.map(|(source, target)| JobSpec {
+        source,
+        target,
+        ..job.spec.clone()
     }));
     let mut checks = Box::pin(preflight::group::check_endpoints(&members, secrets)).await;
-    checks.extend(preflight::group::check_member(&job.spec, &job.extension.options, secrets).await);
+    checks.extend(preflight::group::check_member(&job.spec, secrets).await);
     blocking_error(&checks).map_or(Ok(checks), Err)
 }
 
 /// Records the target's other databases, so that a failback can recognize new ones.
 pub async fn record_unrelated_databases(ctx: &TaskContext, catalog: &mut Catalog) -> Result<()> {
     let spec = &ctx.job.spec;
-    if let Some(member) = &ctx.job.extension.options.group
+    if let Some(member) = &ctx.job.spec.group
         && let GroupKind::Server(selection) = &member.kind
         && member.is_primary()
         && spec.loads_live_database()
@@ -53,8 +48,7 @@ pub async fn check_again(ctx: &TaskContext, step: Option<&CutoverTask>) -> Resul
     let active = step.map_or(Side::Source, |step| step.to.other());
     let applies = ctx
         .job
-        .extension
-        .options
+        .spec
         .group
         .as_ref()
         .is_some_and(|member| match &member.kind {
@@ -68,8 +62,8 @@ pub async fn check_again(ctx: &TaskContext, step: Option<&CutoverTask>) -> Resul
         return Ok(None);
     }
     // The group and the addresses of its members change without a new revision of this job.
-    let (_, current) = Box::pin(ctx.shared.contexts.fetch_current(ctx.lease.job, &ctx.job)).await?;
-    let (Some(member), plan) = (&current.options.group, ctx.plan()?) else {
+    let current = Box::pin(ctx.shared.contexts.fetch_current(ctx.lease.job, &ctx.job)).await?;
+    let (Some(member), plan) = (&current.spec.group, ctx.plan()?) else {
         return Ok(None);
     };
     match &member.kind {
@@ -81,7 +75,7 @@ pub async fn check_again(ctx: &TaskContext, step: Option<&CutoverTask>) -> Resul
             server::check_new_databases(spec, (member, selection), side, unrelated, secrets).await
         }
         GroupKind::Merge(map) => {
-            let sources = current.options.merged_sources.as_slice();
+            let sources = current.spec.merged_sources.as_slice();
             let tables = Vec::from_iter(plan.tables.iter().map(|table| &table.source));
             let merge = MergedSource {
                 spec,

@@ -31,20 +31,20 @@ pub async fn check_source(ctx: &TaskContext, origin: &SourceOrigin) -> Result<()
 
 /// Checks a new job that would discard rows of the target, or that is the dry run of such a job.
 pub async fn check_new_job(ctx: &TaskContext, tables: &[TableSchema]) -> Result<()> {
-    let (spec, preview) = (&ctx.job.spec, &ctx.job.extension.options.preview);
+    let (spec, preview) = (&ctx.job.spec, &ctx.job.spec.preview);
     if let Some(RewritePreview::Resync(origin)) = preview {
-        if ctx.job.extension.options.overrides.trust_source {
+        if ctx.job.spec.overrides.trust_source {
             return Ok(());
         }
         return check_source(ctx, origin).await;
     }
     let rewrites = spec.adopt || preview.is_some() || matches!(spec.purpose, JobPurpose::Repair(_));
     // The job that replicates between the databases has established the direction.
-    if !direction::applies(spec, rewrites) || ctx.job.extension.options.streaming_job.is_some() {
+    if !direction::applies(spec, rewrites) || ctx.job.spec.streaming_job.is_some() {
         return Ok(());
     }
     let (source, target) = (ctx.source()?, ctx.target()?);
-    let opposite_jobs = rewrites.then_some(ctx.job.extension.opposite_jobs.as_slice());
+    let opposite_jobs = rewrites.then_some(ctx.job.opposite_jobs.as_slice());
     direction::ensure_not_swapped(&*source, &*target, spec, tables, opposite_jobs).await?;
     // The preflight checks of a migration look for a cutover themselves.
     let engines = spec.source.engine().zip(spec.target.engine());

@@ -137,8 +137,8 @@ async fn inspect_and_check(
         backup_base::restore_changed(&mut catalog, base);
     }
     let checks = {
-        let mut planned = PlannedCatalog::new(spec, &mut catalog)
-            .in_group(ctx.job.extension.options.group.as_ref());
+        let mut planned =
+            PlannedCatalog::new(spec, &mut catalog).in_group(ctx.job.spec.group.as_ref());
         let checking = preflight::check_catalog(&*source, &*target, spec, &mut planned);
         Box::pin(checking).await
     };

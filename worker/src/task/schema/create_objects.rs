@@ -26,7 +26,7 @@ use crate::task::verify::repair::missing_keys;
 use crate::task::verify::schema_check;
 
 pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
-    if ctx.job.extension.options.repairs_schema {
+    if ctx.job.spec.repairs_schema {
         return Box::pin(missing_keys::create(ctx)).await;
     }
     let (plan, spec) = (ctx.plan()?, &ctx.job.spec);
@@ -135,7 +135,7 @@ pub async fn start_scheduled_jobs(ctx: &TaskContext) -> Result<()> {
         return Ok(());
     }
     let current = ctx.shared.contexts.fetch_current(ctx.lease.job, &ctx.job);
-    if Box::pin(current).await?.1.has_switched {
+    if Box::pin(current).await?.has_switched {
         return Ok(());
     }
     ctx.target()?.start_scheduled_jobs(&plan.objects).await

@@ -34,7 +34,7 @@ pub async fn update_at_completion(
         return Ok(Vec::new());
     }
     let current = ctx.shared.contexts.fetch_current(ctx.lease.job, &ctx.job);
-    if Box::pin(current).await?.1.has_switched {
+    if Box::pin(current).await?.has_switched {
         return Ok(Vec::new());
     }
     let plan = match altered {

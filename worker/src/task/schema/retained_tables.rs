@@ -68,7 +68,7 @@ pub async fn find_changed(
     reads_all: bool,
 ) -> Result<BTreeSet<String>> {
     let rows_max = if reads_all { u64::MAX } else { POLLED_ROWS_MAX };
-    let retained = &ctx.job.extension.retained_tables;
+    let retained = &ctx.job.retained_tables;
     let changed = compare(&*ctx.source()?, retained, tables, rows_max).await?;
     if changed.is_empty() {
         return Ok(changed);

@@ -108,7 +108,7 @@ pub async fn finish(ctx: &TaskContext, tables: &BTreeSet<TableNo>) -> Result<()>
 /// With `--drift apply`, turns a part's error into a schema change if the source has redefined or
 /// renamed the table since the sync began. Its rows may no longer fit the target.
 pub async fn explain_part_error(ctx: &TaskContext, no: TableNo, error: Error) -> Error {
-    let (spec, sync) = (&ctx.job.spec, &ctx.job.extension.sync);
+    let (spec, sync) = (&ctx.job.spec, &ctx.job.sync);
     let applies = error.class == ErrorClass::Permanent
         && spec.drift == DriftMode::Apply
         && sync.iter().all(|it| it.mode != SyncMode::NoReplay);
@@ -143,7 +143,7 @@ fn is_enabled(ctx: &TaskContext) -> bool {
 }
 
 fn cause(ctx: &TaskContext, table: TableNo) -> Option<StaleCause> {
-    let sync = ctx.job.extension.sync.as_ref();
+    let sync = ctx.job.sync.as_ref();
     sync.map_or(Some(StaleCause::LostPosition), |sync| sync.cause(table))
 }
 
@@ -155,7 +155,6 @@ fn whole_tables(ctx: &TaskContext, tables: &BTreeSet<TableNo>) -> Vec<TableNo> {
             cause(ctx, *no) != Some(StaleCause::Requested)
                 || ctx
                     .job
-                    .extension
                     .sync
                     .iter()
                     .any(SyncContext::restores_all_definitions)
@@ -460,7 +459,7 @@ async fn find_missing_keys(
 /// Returns whether an index is built at the end, like one that the source adds during CDC. Applying
 /// changes needs unique indexes, those of foreign keys, and any of a table without a key.
 fn can_wait(ctx: &TaskContext, table: &TablePlan, index: &Index) -> bool {
-    let (spec, sync) = (&ctx.job.spec, ctx.job.extension.sync.as_ref());
+    let (spec, sync) = (&ctx.job.spec, ctx.job.sync.as_ref());
     let request = sync.and_then(|it| it.request.as_ref());
     let mut referencing = table
         .target

@@ -81,7 +81,7 @@ pub(super) async fn find(
         return Ok(None);
     }
     let fetching = Box::pin(ctx.shared.contexts.fetch_current(ctx.lease.job, &ctx.job));
-    let horizons = fetching.await?.1.row_horizons.remove(&no);
+    let horizons = fetching.await?.row_horizons.remove(&no);
     let (source, target) = (ctx.source()?, ctx.target()?);
     let (Some(horizons), Some(at_source), Some(at_target)) =
         (horizons, source.row_versions(), target.row_versions())

@@ -106,7 +106,7 @@ async fn take(ctx: &TaskContext, source: &dyn Connector) -> Result<Position> {
 
 async fn awaits_verification(shared: &WorkerServices, id: JobId, job: &LoadedJob) -> bool {
     let current = Box::pin(shared.contexts.fetch_current(id, job)).await;
-    current.is_ok_and(|(_, now)| now.awaits_verification)
+    current.is_ok_and(|now| now.awaits_verification)
 }
 
 /// Returns a handle of the job's snapshot, which does not keep it open.

@@ -452,7 +452,6 @@ pub trait TargetApplier: Send {
 
     /// Fails if the session is lost or its server has become read-only. Writes nothing, and runs
     /// outside a transaction.
-    #[doc(hidden)]
     async fn check_writable(&mut self) -> Result<()> {
         Ok(())
     }

@@ -9,8 +9,8 @@ use common::cutover::named_sequences::{Sequence, SequenceAdvance, SequenceState}
 use common::plan::Plan;
 use common::plan::page_ranges::HeapLayout;
 use common::plan::preflight_result::Check;
+use common::protocol::observations::IndexProgress;
 use common::protocol::server_capacity::ServerCapacity;
-use common::protocol::session_extension::IndexProgress;
 use common::row::digest::Digest;
 use common::schema::access_control::{AccessRule, rules_for_job};
 use common::schema::inventory::Item;

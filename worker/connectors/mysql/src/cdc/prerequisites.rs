@@ -260,7 +260,6 @@ fn is_privilege_error(failed: &MysqlError) -> bool {
 
 /// Rechecks tables after a schema change. Returns a failure if the binlog does not cover them, and
 /// whether the binlog records foreign key cascades.
-#[doc(hidden)]
 pub async fn recheck_altered_tables(
     host: &MysqlHost,
     tables: &[TableSchema],

@@ -1,7 +1,7 @@
 //! Reads the progress of `ALTER TABLE` from the process list, in which every account sees its own
 //! sessions. Only MariaDB reports a percentage there, and only while it copies the table.
 
-use common::protocol::session_extension::IndexProgress;
+use common::protocol::observations::IndexProgress;
 use common::schema::TableSchema;
 use connector_base::{Result, Role};
 

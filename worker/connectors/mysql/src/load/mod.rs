@@ -11,7 +11,6 @@
 
 mod batch_coalescing;
 pub(crate) mod discard_partitions;
-#[doc(hidden)]
 pub mod infile_encoder;
 mod mariadb_bulk_insert;
 pub(crate) mod metadata_tables;

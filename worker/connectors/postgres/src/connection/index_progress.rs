@@ -1,7 +1,7 @@
 //! Reads the progress of index builds from `pg_stat_progress_create_index`, in
 //! which every role sees its own sessions.
 
-use common::protocol::session_extension::IndexProgress;
+use common::protocol::observations::IndexProgress;
 use common::schema::TableSchema;
 use connector_base::Result;
 

@@ -81,12 +81,12 @@ impl<'a> OtherSources<'a> {
 }
 
 async fn open_sources(ctx: &TaskContext) -> Result<Vec<OtherSource>> {
-    let (options, mut opened) = (&ctx.job.extension.options, Vec::new());
+    let (spec, mut opened) = (&ctx.job.spec, Vec::new());
     let missing = || Error::permanent(Code::Internal, "a member of the merge is missing");
-    let member = options.group.as_ref().ok_or_else(missing)?;
+    let member = spec.group.as_ref().ok_or_else(missing)?;
     for (index, label) in member.members.iter().enumerate() {
         if index != member.index {
-            let endpoint = options.merged_sources.get(index).ok_or_else(missing)?;
+            let endpoint = spec.merged_sources.get(index).ok_or_else(missing)?;
             let database = connector::open(endpoint, &ctx.shared.secrets)?;
             let tables = selected_tables(&*database, &ctx.job.spec).await?;
             opened.push(OtherSource {

@@ -131,7 +131,7 @@ pub async fn stale_tables(
     if reused.keys.is_empty() && reused.intermediate.is_empty() && reused.overflowed.is_empty() {
         return Ok(Vec::new());
     }
-    let (plan, sync) = (&writer.session.plan, ctx.job.extension.sync.as_ref());
+    let (plan, sync) = (&writer.session.plan, ctx.job.sync.as_ref());
     let untraced = plan.final_sync_tables();
     let needs_check = |no: &TableNo| {
         !untraced.contains(no) && plan.syncs_when_stale(&ctx.job.spec, plan.table(*no))

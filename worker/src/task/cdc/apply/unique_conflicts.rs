@@ -153,8 +153,8 @@ impl DisplacingApplier {
     ) -> Result<DisplacingApplier> {
         let (target, mut saved_tables) = (ctx.target()?, BTreeMap::new());
         let stored = TargetTables::read(&*target, &ctx.job.spec).await?;
-        let (extension, mut unsynced_tables) = (&ctx.job.extension, BTreeSet::new());
-        let sync = extension.sync.clone().unwrap_or_default();
+        let mut unsynced_tables = BTreeSet::new();
+        let sync = ctx.job.sync.clone().unwrap_or_default();
         for (no, table) in (0..).map(TableNo).zip(&plan.tables) {
             let Some(cause) = sync.cause(no) else {
                 unsynced_tables.insert(no);
@@ -166,7 +166,7 @@ impl DisplacingApplier {
                 .unwrap_or_default();
             // A wrong row outside the requested ranges is not written again.
             if (!columns.is_empty() || cause == StaleCause::Requested)
-                && !extension.options.overrides.no_save_rows
+                && !ctx.job.spec.overrides.no_save_rows
                 && UniqueColumns::new(table).is_some_and(|it| !it.indexes.is_empty())
             {
                 let saved = SavedTable {

@@ -138,7 +138,7 @@ impl CdcTask<'_> {
         );
         let position = buffer.checkpoint().position.clone();
         let is_conflict = ctx.target()?.is_unique_conflict(&error);
-        let sync = ctx.job.extension.sync.as_ref();
+        let sync = ctx.job.sync.as_ref();
         let is_rewritten = !self.strict() && sync.is_none_or(|it| it.cause(no).is_some());
         let is_untraced = ctx.plan()?.final_sync_tables().contains(&no);
         // The row may be older than the table's definition.

@@ -150,7 +150,7 @@ async fn unrepaired_tables(
     reloaded: &[TableNo],
 ) -> Result<Vec<TablePlan>> {
     let contexts = &ctx.shared.contexts;
-    let (_, current) = Box::pin(contexts.fetch_current(ctx.lease.job, &ctx.job)).await?;
+    let current = Box::pin(contexts.fetch_current(ctx.lease.job, &ctx.job)).await?;
     let unrepaired = reloaded
         .iter()
         .filter(|no| current.unrepaired_tables.contains(*no));

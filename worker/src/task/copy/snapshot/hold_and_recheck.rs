@@ -193,7 +193,7 @@ fn missing_ranges() -> Error {
 
 async fn unproven_tables(ctx: &TaskContext) -> Result<Vec<String>> {
     let current = ctx.shared.contexts.fetch_current(ctx.lease.job, &ctx.job);
-    let Some(baseline) = Box::pin(current).await?.1.ddl_baseline else {
+    let Some(baseline) = Box::pin(current).await?.ddl_baseline else {
         return Ok(Vec::new());
     };
     let tables = Vec::from_iter(ctx.plan()?.tables.iter().map(|table| &table.source));

@@ -32,7 +32,7 @@ pub async fn read_and_unlock(
         return Ok(snapshot);
     }
     let contexts = &ctx.shared.contexts;
-    let (_, current) = Box::pin(contexts.fetch_current(ctx.lease.job, &ctx.job)).await?;
+    let current = Box::pin(contexts.fetch_current(ctx.lease.job, &ctx.job)).await?;
     let mut file = ReadAheadFile::create()?;
     let (mut partitions, mut tables) = (Vec::new(), BTreeMap::<TableRef, ReadRequest>::new());
     // A rewrite needs text, so binary partitions are read again if the file has room.

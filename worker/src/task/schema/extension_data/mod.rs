@@ -237,8 +237,7 @@ pub async fn insert_missing_settings(ctx: &TaskContext) -> bool {
 fn merges_at_cutover(ctx: &TaskContext, step: &CutoverTask) -> Result<bool> {
     if ctx
         .job
-        .extension
-        .options
+        .spec
         .group
         .iter()
         .any(|it| it.leaves_to_primary(step.to))

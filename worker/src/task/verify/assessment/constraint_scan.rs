@@ -112,8 +112,8 @@ async fn merged_tables(
     constraints: &[Constraint],
     copied: &BTreeMap<TableNo, Vec<Probe>>,
 ) -> Result<Vec<(TablePlan, Endpoint, Vec<Probe>)>> {
-    let (options, spec, plan) = (&ctx.job.extension.options, &ctx.job.spec, ctx.plan()?);
-    let Some(own) = options
+    let (spec, plan) = (&ctx.job.spec, ctx.plan()?);
+    let Some(own) = spec
         .group
         .as_ref()
         .filter(|_| spec.is_merged())
@@ -123,7 +123,7 @@ async fn merged_tables(
     };
     let (reference, mut covered, mut tables) =
         (plan.reference_tables(), BTreeSet::new(), Vec::new());
-    for (index, source) in options.merged_sources.iter().enumerate() {
+    for (index, source) in spec.merged_sources.iter().enumerate() {
         if index == own {
             continue;
         }
@@ -226,10 +226,10 @@ enum Rows<'a> {
 impl Rows<'_> {
     /// In a merge, tells from which source the rows come.
     fn name_source(self, ctx: &TaskContext, mut rows: Vec<ConvertedRow>) -> Vec<ConvertedRow> {
-        let options = &ctx.job.extension.options;
-        if let (Rows::Copied(_, other), Some(group)) = (self, &options.group) {
+        let spec = &ctx.job.spec;
+        if let (Rows::Copied(_, other), Some(group)) = (self, &spec.group) {
             let source = other.unwrap_or(&ctx.job.spec.source);
-            let mut sources = options.merged_sources.iter().zip(&group.members);
+            let mut sources = spec.merged_sources.iter().zip(&group.members);
             if let Some((_, name)) = sources.find(|(it, _)| it.url == source.url) {
                 rows.iter_mut().for_each(|row| row.name_source(name));
             }

@@ -25,13 +25,13 @@ pub fn missing_record(ctx: &TaskContext, stored: &StoredCheckpoints) -> Option<(
 
 /// Fails a repair if a job that its client has not found replicates the same databases.
 pub async fn ensure_no_unknown_job(ctx: &TaskContext) -> Result<()> {
-    let (spec, options) = (&ctx.job.spec, &ctx.job.extension.options);
+    let spec = &ctx.job.spec;
     let writes = matches!(&spec.purpose, JobPurpose::Repair(repair) if !repair.dry_run);
-    if !writes || options.knows_cdc_job || spec.overwrite_active_target {
+    if !writes || spec.knows_cdc_job || spec.overwrite_active_target {
         return Ok(());
     }
     // A host has many names, but shards that are merged may differ only in their hosts.
-    let may_merge = spec.has_filters() || !options.shared_tables.is_empty();
+    let may_merge = spec.has_filters() || !spec.shared_tables.is_empty();
     let is_same = |[_, source, target]: &Route| {
         names_same_database(source, &spec.source.url)
             && names_same_database(target, &spec.target.url)

@@ -28,7 +28,7 @@ pub async fn before_swap(
     ctx: &TaskContext,
     tables: &[(&TablePlan, &TablePlan)],
 ) -> Result<Option<String>> {
-    let overrides = ctx.job.extension.options.overrides;
+    let overrides = ctx.job.spec.overrides;
     if tables.is_empty() || (overrides.allow_mass_delete && overrides.no_save_rows) {
         return Ok(None);
     }
@@ -65,7 +65,7 @@ pub async fn before_swap(
 }
 
 fn check_limit(ctx: &TaskContext, changes: &[(&TablePlan, PlannedChanges)]) -> Result<()> {
-    if ctx.job.extension.options.overrides.allow_mass_delete {
+    if ctx.job.spec.overrides.allow_mass_delete {
         return Ok(());
     }
     deletion_limit::check(&ctx.job.spec, changes.iter().copied()).map_err(Error::refused)

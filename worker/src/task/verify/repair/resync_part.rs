@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use common::base::error_code::{Code, Failure};
 use common::cdc::StaleCause;
-use common::protocol::context_extension::RewriteStage;
+use common::protocol::job_context::RewriteStage;
 use common::protocol::lease::Epoch;
 use common::protocol::recovery_task::{RecoveryResult, ResyncPart, RewrittenRows};
 use common::protocol::table_sync::SyncMode;
@@ -98,7 +98,7 @@ fn planned_ranges(ctx: &TaskContext, table: &str) -> Result<(Vec<String>, Vec<Ke
 /// must for a table without a key, and for one whose unique conflicts it could not resolve.
 async fn needs_snapshot(range: &RangeReader<'_>, part: &ResyncPart) -> Result<bool> {
     let (ctx, table) = (range.ctx, &range.table);
-    let sync = ctx.job.extension.sync.as_ref();
+    let sync = ctx.job.sync.as_ref();
     if part.range.is_some()
         || sync.is_some_and(|sync| sync.mode == SyncMode::NoReplay)
         || ctx.plan()?.log_gap(table).is_some()
@@ -125,7 +125,7 @@ async fn needs_snapshot(range: &RangeReader<'_>, part: &ResyncPart) -> Result<bo
 /// Returns the differences that the user has requested to repair. Before a replay, a table without
 /// a key is repaired completely.
 fn selection<'a>(range: &RangeReader<'a>, part: &ResyncPart) -> Selection<'a> {
-    let sync = range.ctx.job.extension.sync.as_ref();
+    let sync = range.ctx.job.sync.as_ref();
     let sync = sync.filter(|sync| sync.cause(part.table) == Some(StaleCause::Requested));
     let request = sync.and_then(|sync| sync.request.as_ref());
     let (ranges, only) = match (&range.ctx.job.spec.purpose, request) {
@@ -157,7 +157,7 @@ async fn repair(range: &mut RangeReader<'_>, part: &ResyncPart) -> Result<TaskRe
         return Ok(TaskResult::Cut(split));
     }
     Box::pin(prepare_shard_part(range, part)).await?;
-    let is_comparing = ctx.job.extension.rewrite_stage == RewriteStage::Comparing;
+    let is_comparing = ctx.job.rewrite_stage == RewriteStage::Comparing;
     // The only part of a repair job knows the totals, which saves a pass.
     let checks_limit = is_comparing && is_only_part(ctx, part);
     let is_comparing = is_comparing && !checks_limit;
@@ -178,7 +178,7 @@ async fn repair(range: &mut RangeReader<'_>, part: &ResyncPart) -> Result<TaskRe
     super::ensure_deletable(range, &counts)?;
     saved_rows::ensure_possible(range, &counts)?;
     let saves = saved_rows::is_required(ctx, &counts);
-    if is_comparing && ctx.job.extension.is_adopting && counts.extra + counts.different > 0 {
+    if is_comparing && ctx.job.is_adopting && counts.extra + counts.different > 0 {
         Box::pin(ensure_target_is_idle(range, at_target)).await?;
     }
     let note = match counts.differing() {
@@ -252,13 +252,12 @@ async fn open_writer<'a>(range: &RangeReader<'a>, part: &ResyncPart) -> Result<R
     if ctx.job.spec.purpose.is_migration() && !range.pinned && !range.table.change_key().is_empty()
     {
         // An older coordinator does not merge the parts that are rejected as a result.
-        let keeps_rows = ctx.job.extension.rewrite_stage == RewriteStage::Approved
+        let keeps_rows = ctx.job.rewrite_stage == RewriteStage::Approved
             && (!range.scope.target.is_all()
                 || !saved_rows::target_only_columns(range).await?.is_empty());
         // The holder of a unique value may be a row that the user has not selected.
         let cause = ctx
             .job
-            .extension
             .sync
             .as_ref()
             .and_then(|sync| sync.cause(part.table));

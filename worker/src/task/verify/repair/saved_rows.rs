@@ -50,7 +50,7 @@ async fn read_target_only_columns(ctx: &TaskContext) -> Result<TargetOnlyColumns
 }
 
 pub fn is_required(ctx: &TaskContext, counts: &DifferenceCounts) -> bool {
-    counts.extra + counts.different > 0 && !ctx.job.extension.options.overrides.no_save_rows
+    counts.extra + counts.different > 0 && !ctx.job.spec.overrides.no_save_rows
 }
 
 /// Fails if rows will have to be saved in an unusable directory. The first pass calls it, so that the
@@ -101,11 +101,7 @@ pub(super) async fn save_at_failback(
 ) {
     let job = &range.ctx.job;
     let is_failback = job.spec.reverse.iter().any(|it| it.feeds.is_source())
-        && job
-            .extension
-            .sync
-            .iter()
-            .any(|it| it.mode == SyncMode::NoReplay);
+        && job.sync.iter().any(|it| it.mode == SyncMode::NoReplay);
     if !is_failback {
         return;
     }
@@ -196,7 +192,7 @@ impl RowSaver {
     ));
         let job = &self.job;
         // Another resync needs all of its overrides again.
-        let flags = if job.extension.options.overrides.allow_mass_delete {
+        let flags = if job.spec.overrides.allow_mass_delete {
             "--allow-mass-delete --no-save-rows"
         } else {
             "--no-save-rows"

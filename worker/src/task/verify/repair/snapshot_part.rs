@@ -52,7 +52,7 @@ async fn rewrite_ranges(
     };
     let mut range = RangeReader::new(ctx, ctx.table(no)?, spec.keys, at_target, None)?;
     // The snapshot has stored a protected table, and serves it only by whole partitions.
-    let (_, current) = ctx
+    let current = ctx
         .shared
         .contexts
         .fetch_current(ctx.lease.job, &ctx.job)

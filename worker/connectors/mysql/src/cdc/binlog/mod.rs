@@ -16,10 +16,3 @@ pub mod retention;
 pub(crate) mod server_status;
 pub(super) mod sql_lexer;
 pub(super) mod table_map;
-
-/// The released path of the items of `position_validation` and `server_status`.
-#[doc(hidden)]
-pub mod status_queries {
-    pub use super::position_validation::*;
-    pub use super::server_status::*;
-}

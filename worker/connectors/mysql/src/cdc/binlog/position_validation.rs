@@ -10,19 +10,6 @@ use super::server_status::{list_binlog_files, require_binlog_status, server_iden
 use crate::connection::quote::text_literal;
 use crate::connection::session::MysqlSession;
 
-/// Returns the current end position of the binlog, with the executed GTID set.
-#[deprecated = "on MySQL, the GTID set may lack transactions before the position"]
-pub async fn binlog_end_position(session: &mut MysqlSession) -> Result<BinlogPosition> {
-    let status = require_binlog_status(session).await?;
-    let mut position = BinlogPosition::at(status.end);
-    position.executed = if session.info.mariadb {
-        gtids_at(session, &position.point).await?
-    } else {
-        GtidSet::parse(&status.gtids)
-    };
-    Ok(position)
-}
-
 /// Returns MariaDB's GTID position at the given binlog coordinates, or `None` if they are invalid.
 pub async fn gtids_at(
     session: &mut MysqlSession,

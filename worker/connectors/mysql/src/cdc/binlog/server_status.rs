@@ -2,7 +2,6 @@
 
 use common::base::error_code::{Code, Failure};
 use common::base::id::JobUid;
-use common::cdc::Position;
 use connector_base::{Error, Result};
 
 use super::position::BinlogCoordinates;
@@ -117,14 +116,6 @@ pub fn replica_uuid(job: &JobUid) -> String {
         part(16, 20),
         part(20, 32)
     )
-}
-
-/// Returns a position with only file and offset, for ordering comparisons.
-pub fn coordinates_to_position(point: &BinlogCoordinates) -> Position {
-    Position {
-        order: point.order(),
-        text: point.to_string(),
-    }
 }
 
 /// Classifies a server error from a binlog dump. Returns `None` if the error is not specific to

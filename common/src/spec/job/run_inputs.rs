@@ -1,52 +1,16 @@
-//! The options of a job that [`JobSpec`] cannot hold, because its fields are released.
+//! The inputs of one run of a job, and the relations between jobs that they depend on.
+//!
+//! A [`JobSpec`] holds the user's options, and inputs that only its own run may use, such as
+//! disabled safeguards. Amending a job never changes those inputs, and no other job inherits them,
+//! except for the group.
 
-use std::ops::{Not, Range};
+use std::ops::Not;
 
 use serde::{Deserialize, Serialize};
 
 use super::{Endpoint, JobSpec};
-use crate::base::id::JobUid;
 use crate::cdc::lineage::SourceOrigin;
 use crate::engine::server_url::{ServerUrl, names_same_database, shares_host};
-use crate::spec::group::GroupMember;
-
-/// Further options of a job. The default is not serialized.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct JobSpecExtension {
-    #[serde(skip_serializing_if = "RewriteOverrides::is_default")]
-    pub overrides: RewriteOverrides,
-    /// An unfinished job of another cluster that has this job's source and target swapped.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub opposite_job: Option<JobUid>,
-    /// Makes a verification job the dry run of a resync.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub preview: Option<RewritePreview>,
-    /// For a repair, the source names of the tables whose target rows are of unknown ownership.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub shared_tables: Vec<String>,
-    /// For a repair, whether the client has found the CDC job of these databases.
-    #[serde(skip_serializing_if = "Not::not")]
-    pub knows_cdc_job: bool,
-    /// For a repair, that job if it is applying changes. Only a difference that remains after the
-    /// job has caught up counts.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub streaming_job: Option<JobUid>,
-    /// For a repair, whether it also creates the keys and indexes that the target lacks.
-    #[serde(skip_serializing_if = "Not::not")]
-    pub repairs_schema: bool,
-    /// The group of this job, or of the job that it serves.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub group: Option<GroupMember>,
-    /// The sources of all members of a merge. An assessment states them; the coordinator gives a
-    /// member their current addresses.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub merged_sources: Vec<Endpoint>,
-    /// For a restored job, the numbers that its reloads and reverse replication may have had in the
-    /// lost cluster. None of those jobs continues. The list is cleared once their remains are removed.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub abandoned_children: Vec<Range<u64>>,
-}
 
 /// The safeguards that the user has disabled for one resync, adoption or repair.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,12 +30,6 @@ pub struct RewriteOverrides {
 pub enum RewritePreview {
     Adoption,
     Resync(Box<SourceOrigin>),
-}
-
-impl JobSpecExtension {
-    pub fn is_default(&self) -> bool {
-        *self == JobSpecExtension::default()
-    }
 }
 
 impl RewriteOverrides {
@@ -99,6 +57,36 @@ impl Endpoint {
 }
 
 impl JobSpec {
+    /// Returns the specification without the inputs of its run.
+    pub fn options(&self) -> JobSpec {
+        let blank = JobSpec::new("", Endpoint::new(""), Endpoint::new(""));
+        self.clone().with_inputs_of(&blank)
+    }
+
+    /// Returns the specification from which a reload, verification or reverse replication derives.
+    pub fn inherited(&self) -> JobSpec {
+        JobSpec {
+            group: self.group.clone(),
+            ..self.options()
+        }
+    }
+
+    /// Returns these options with the inputs of `run`.
+    pub fn with_inputs_of(self, run: &JobSpec) -> JobSpec {
+        JobSpec {
+            overrides: run.overrides,
+            opposite_job: run.opposite_job.clone(),
+            preview: run.preview.clone(),
+            shared_tables: run.shared_tables.clone(),
+            knows_cdc_job: run.knows_cdc_job,
+            streaming_job: run.streaming_job.clone(),
+            repairs_schema: run.repairs_schema,
+            group: run.group.clone(),
+            merged_sources: run.merged_sources.clone(),
+            ..self
+        }
+    }
+
     /// Returns whether the job is a user's migration or restore into a database, and not a backup, a
     /// reload or reverse replication.
     pub fn loads_live_database(&self) -> bool {

@@ -1,8 +1,10 @@
-//! The job data that workers need besides their `JobContext`.
+//! Collects the job data that workers fetch.
 
 use super::{Job, Phase, State};
-use common::protocol::context_extension::JobContextExtension;
-use common::spec::job::{Endpoint, JobSpecExtension};
+use common::base::id::TableNo;
+use common::plan::Plan;
+use common::protocol::job_context::JobContext;
+use common::spec::job::{Endpoint, JobSpec};
 
 impl State {
     fn starting_members(&self, job: &Job) -> Vec<(Endpoint, Endpoint)> {
@@ -32,12 +34,12 @@ impl State {
                     .iter()
                     .map(|it| it.1.spec.source.clone()),
             ),
-            None => job.extension.merged_sources.clone(),
+            None => job.spec.merged_sources.clone(),
         }
     }
 
-    /// Returns what the workers of `job` need besides its `JobContext`.
-    pub fn context_extension(&self, job: &Job) -> JobContextExtension {
+    /// Returns what the workers of `job` need, with only the header of its plan.
+    pub fn job_context(&self, job: &Job) -> JobContext {
         let opposite = self.jobs.values().filter(|other| {
             !matches!(
                 other.phase,
@@ -46,15 +48,24 @@ impl State {
         });
         let opposite = opposite
             .map(|other| &other.uid)
-            .chain(&job.extension.opposite_job);
+            .chain(&job.spec.opposite_job);
         let origin = job.source_origin(job.rewrite.is_automatic);
         let stream = job.stream.and_then(|id| self.job(id));
-        JobContextExtension {
-            options: JobSpecExtension {
+        let tables = (0..job.totals.len() as u32).map(|no| job.planned_of(TableNo(no)));
+        JobContext {
+            uid: job.uid.clone(),
+            revision: job.revision,
+            spec: JobSpec {
                 overrides: job.rewrite_overrides(),
                 merged_sources: self.merged_sources(job),
-                ..job.extension.clone()
+                ..job.spec.redacted()
             },
+            plan: job.plan.as_deref().map(Plan::header),
+            partitions: tables.map(|(first, end)| end - first).collect(),
+            servers: job.expected_servers(),
+            committed_partitions: (job.committed() as usize == job.partitions().len())
+                .then(|| job.ledger_rows()),
+            abandoned_children: job.abandoned_children.clone(),
             starting_members: self.starting_members(job),
             first_shard: self.first_shard(job),
             blocking_job: job.spec.reverse.as_ref().and_then(|reverse| {
@@ -68,7 +79,7 @@ impl State {
             protected_partitions: job.protected_partitions(),
             rewrite_stage: job.rewrite_stage(),
             source_origin: origin
-                .filter(|_| job.is_starting_resync() && !job.extension.overrides.trust_source),
+                .filter(|_| job.is_starting_resync() && !job.spec.overrides.trust_source),
             opposite_jobs: opposite.cloned().collect(),
             ddl_baseline: job.snapshot_ddl_baseline(),
             inconsistency_notes: job.inconsistency_notes(),

@@ -1,41 +1,26 @@
-//! The gRPC service for tokens, revocation, the audit log, snapshots and the deletion of jobs.
+//! The admin requests for tokens, revocation, snapshots and the deletion of jobs.
 
 use common::access::{Role, Token, canonical_serial, check_user_name};
 use common::base::error_code::{Code, Failure};
 use common::base::failure_json::API_VERSION;
-use common::base::limits::MESSAGE_BYTES_MAX;
 use control::state::{Command, OperatorRequest, State};
-use control::status::{self};
+use control::status;
 use proto::v1;
-use proto::v1::operator_client::OperatorClient;
-use proto::v1::users_client::UsersClient;
 use serde_json::json;
-use tonic::transport::Channel;
 use tonic::{Code as Grpc, Request, Response, Status};
 
-use super::admin_service::{EventStream, Reply, json_reply};
-use super::event_stream::{EventReader, History};
-use super::leader_forwarding::{LeaderRouter, caller_of, routed};
+use super::admin_service::{AdminService, Reply, json_reply};
+use super::leader_forwarding::caller_of;
 use super::request_validation::invalid_request;
 use crate::dashboard::queries;
 use crate::raft::snapshot_file;
-use crate::shared_context::{CoordinatorContext, internal_error};
+use crate::shared_context::internal_error;
 
 const COMMON_NAME_CHARS_MAX: usize = 64;
 const TOKEN_HASH_DIGITS: usize = 64;
 
-/// Implements `sterna.v1.Operator` and `sterna.v1.Users`.
-pub(crate) struct OperatorService {
-    shared: CoordinatorContext,
-    router: LeaderRouter,
-}
-
-fn leader_client(channel: Channel) -> OperatorClient<Channel> {
-    OperatorClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX)
-}
-
 /// Refuses an anonymous caller, whose change would stay in effect once the cluster requires TLS.
-fn require_credentials<Q>(request: &Request<Q>) -> Result<(), Status> {
+pub(super) fn require_credentials<Q>(request: &Request<Q>) -> Result<(), Status> {
     let failure = Failure::new(
         Code::NotAuthenticated,
         "tokens and revocations can be changed only over TLS",
@@ -48,7 +33,7 @@ fn require_credentials<Q>(request: &Request<Q>) -> Result<(), Status> {
 
 /// Refuses a snapshot whose revocations would lock one of `names` out of the new cluster.
 fn check_not_revoked(saved: &State, names: &[String]) -> Result<(), Failure> {
-    let revoked = &saved.credentials_extension().revoked_users;
+    let revoked = &saved.credentials().revoked_users;
     names
         .iter()
         .find(|name| revoked.contains(*name))
@@ -60,126 +45,13 @@ fn check_not_revoked(saved: &State, names: &[String]) -> Result<(), Failure> {
         })
 }
 
-fn usage(what: impl Into<String>) -> Status {
+pub(super) fn usage(what: impl Into<String>) -> Status {
     invalid_request(Code::Usage, what.into())
 }
 
-#[tonic::async_trait]
-impl v1::operator_server::Operator for OperatorService {
-    type ListAuditRecordsStream = EventStream;
-
-    async fn create_token(&self, request: Request<v1::CreateTokenRequest>) -> Reply {
-        require_credentials(&request)?;
-        routed!(audited self, request, add_token, create_token)
-    }
-
-    async fn list_tokens(&self, request: Request<v1::Empty>) -> Reply {
-        routed!(self, request, show_tokens, list_tokens)
-    }
-
-    async fn revoke_token(&self, request: Request<v1::RevokeTokenRequest>) -> Reply {
-        require_credentials(&request)?;
-        routed!(audited self, request, remove_token, revoke_token)
-    }
-
-    async fn revoke_certificate(&self, request: Request<v1::RevokeCertificateRequest>) -> Reply {
-        require_credentials(&request)?;
-        routed!(audited self, request, add_revocation, revoke_certificate)
-    }
-
-    async fn fetch_credentials(&self, _: Request<v1::Empty>) -> Reply {
-        let json = self.shared.consensus.with_state(|state| {
-            proto::to_extended_json(state.credentials(), state.credentials_extension())
-        });
-        Ok(Response::new(v1::JsonReply { json }))
-    }
-
-    async fn list_audit_records(
-        &self,
-        request: Request<v1::EventsRequest>,
-    ) -> Result<Response<EventStream>, Status> {
-        let stream = |request: v1::EventsRequest| {
-            let history = History::Audit(Some(request.job).filter(|job| !job.is_empty()));
-            let reader =
-                EventReader::new(self.shared.clone(), request.after, history, request.follow);
-            Response::new(Box::pin(reader.into_stream()) as EventStream)
-        };
-        if request.get_ref().follow {
-            return Ok(stream(request.into_inner()));
-        }
-        let local = |message| async {
-            self.shared
-                .confirm_leadership()
-                .await
-                .map(|()| stream(message))
-        };
-        let forward = |channel, request| async move {
-            let records = leader_client(channel).list_audit_records(request).await?;
-            Ok(records.map(|records| Box::pin(records) as EventStream))
-        };
-        self.router.dispatch(request, local, forward).await
-    }
-
-    async fn save_snapshot(
-        &self,
-        request: Request<v1::Empty>,
-    ) -> Result<Response<v1::ClusterSnapshot>, Status> {
-        routed!(audited self, request, export_state, save_snapshot)
-    }
-
-    async fn restore_snapshot(&self, request: Request<v1::ClusterSnapshot>) -> Reply {
-        let caller = caller_of(&request).name;
-        let local = |message| self.import_state(message, caller.clone());
-        let forward = |channel, request| async move {
-            leader_client(channel).restore_snapshot(request).await
-        };
-        self.router
-            .dispatch_audited("restore_snapshot", request, local, forward)
-            .await
-    }
-
-    async fn delete_job(&self, request: Request<v1::DeleteJobRequest>) -> Reply {
-        routed!(audited self, request, forget_job, delete_job)
-    }
-
-    async fn read_dashboard(&self, request: Request<v1::DashboardQuery>) -> Reply {
-        routed!(self, request, answer_query, read_dashboard)
-    }
-}
-
-#[tonic::async_trait]
-impl v1::users_server::Users for OperatorService {
-    async fn revoke_user(&self, request: Request<v1::UserRequest>) -> Reply {
-        require_credentials(&request)?;
-        if caller_of(&request).name == request.get_ref().name {
-            return Err(usage(
-                "you cannot revoke your own name; use another admin's certificate",
-            ));
-        }
-        let forward = |channel: Channel, request| async move {
-            UsersClient::new(channel).revoke_user(request).await
-        };
-        self.router
-            .dispatch_audited(
-                "revoke_user",
-                request,
-                |message| self.remove_user(message),
-                forward,
-            )
-            .await
-    }
-}
-
 /// Request handlers that run on the leader.
-impl OperatorService {
-    pub fn new(shared: CoordinatorContext) -> OperatorService {
-        OperatorService {
-            router: LeaderRouter::new(shared.clone()),
-            shared,
-        }
-    }
-
-    async fn add_token(&self, request: v1::CreateTokenRequest) -> Reply {
+impl AdminService {
+    pub(super) async fn add_token(&self, request: v1::CreateTokenRequest) -> Reply {
         let v1::CreateTokenRequest {
             name,
             role,
@@ -207,12 +79,12 @@ impl OperatorService {
             .await
     }
 
-    async fn remove_token(&self, request: v1::RevokeTokenRequest) -> Reply {
+    pub(super) async fn remove_token(&self, request: v1::RevokeTokenRequest) -> Reply {
         self.change_credentials(OperatorRequest::RevokeToken { name: request.name })
             .await
     }
 
-    async fn add_revocation(&self, request: v1::RevokeCertificateRequest) -> Reply {
+    pub(super) async fn add_revocation(&self, request: v1::RevokeCertificateRequest) -> Reply {
         let serial = canonical_serial(&request.serial)
             .ok_or_else(|| usage("the serial number must be hexadecimal"))?;
         let mut own = self.shared.tls.iter().flat_map(|tls| tls.certificates());
@@ -235,7 +107,7 @@ impl OperatorService {
             .collect()
     }
 
-    async fn remove_user(&self, request: v1::UserRequest) -> Reply {
+    pub(super) async fn remove_user(&self, request: v1::UserRequest) -> Reply {
         let name = request.name;
         // Another CA may issue names that `check_user_name` rejects.
         if !(1..=COMMON_NAME_CHARS_MAX).contains(&name.chars().count())
@@ -269,23 +141,24 @@ impl OperatorService {
         self.show_tokens(v1::Empty {}).await
     }
 
-    async fn show_tokens(&self, _: v1::Empty) -> Reply {
+    pub(super) async fn show_tokens(&self, _: v1::Empty) -> Reply {
         self.shared.confirm_leadership().await?;
-        let (credentials, extension) = self.shared.consensus.with_state(|state| {
-            (
-                state.credentials().clone(),
-                state.credentials_extension().clone(),
-            )
-        });
+        let credentials = self
+            .shared
+            .consensus
+            .with_state(|state| state.credentials().clone());
         let tokens = credentials.tokens.iter();
         let tokens = tokens.map(|(name, token)| json!({ "name": name, "role": token.role, "expires_at_ms": token.expires_at }));
         Ok(json_reply(&json!({
             "api_version": API_VERSION, "tokens": Vec::from_iter(tokens), "revoked_serials": credentials.revoked_serials,
-            "revoked_users": extension.revoked_users,
+            "revoked_users": credentials.revoked_users,
         })))
     }
 
-    async fn export_state(&self, _: v1::Empty) -> Result<Response<v1::ClusterSnapshot>, Status> {
+    pub(super) async fn export_state(
+        &self,
+        _: v1::Empty,
+    ) -> Result<Response<v1::ClusterSnapshot>, Status> {
         self.shared.confirm_leadership().await?;
         let state = self.shared.consensus.with_state(State::clone);
         let data = tokio::task::spawn_blocking(move || snapshot_file::encode(&state)).await;
@@ -293,7 +166,7 @@ impl OperatorService {
         Ok(Response::new(v1::ClusterSnapshot { data }))
     }
 
-    async fn import_state(&self, request: v1::ClusterSnapshot, caller: String) -> Reply {
+    pub(super) async fn import_state(&self, request: v1::ClusterSnapshot, caller: String) -> Reply {
         let mut in_use = self.coordinator_names().await;
         in_use.push(caller);
         in_use.retain(|_| self.shared.tls.is_some());
@@ -309,7 +182,7 @@ impl OperatorService {
         Ok(self.jobs_reply())
     }
 
-    async fn forget_job(&self, request: v1::DeleteJobRequest) -> Reply {
+    pub(super) async fn forget_job(&self, request: v1::DeleteJobRequest) -> Reply {
         let delete = OperatorRequest::DeleteJob {
             name: request.job,
             force: request.force,
@@ -318,7 +191,7 @@ impl OperatorService {
         Ok(self.jobs_reply())
     }
 
-    async fn answer_query(&self, request: v1::DashboardQuery) -> Reply {
+    pub(super) async fn answer_query(&self, request: v1::DashboardQuery) -> Reply {
         let query = proto::from_json("query", &request.json)?;
         self.shared.confirm_leadership().await?;
         let json = queries::answer(&self.shared, &query)?;
