@@ -64,10 +64,7 @@ pub fn catalog(partitions: u32) -> Catalog {
         bytes_estimate: u64::from(partitions) * PARTITION_BYTES,
         ..TableSchema::default()
     };
-    let key = KeySample {
-        columns: vec!["id".to_owned()],
-        bounds: bounds.collect(),
-    };
+    let key = KeySample::new(vec!["id".to_owned()], bounds.collect());
     let mut tables = vec![InspectedTable { schema, key }];
     thin_bounds(&mut tables);
     shared::catalog(facts.clone(), facts, tables)

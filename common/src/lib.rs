@@ -34,6 +34,7 @@ pub mod row;
 pub mod schema;
 pub mod spec;
 pub mod sql;
+pub mod stored;
 pub mod throttle;
 pub mod transform;
 pub mod verify;

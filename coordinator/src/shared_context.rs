@@ -190,6 +190,9 @@ pub(crate) fn propose_error_status(error: ProposeError) -> Status {
             &Failure::new(Code::StateDirFull, what),
         ),
         ProposeError::Stopped(what) => no_leader(&what),
+        ProposeError::Internal(what) => {
+            proto::failure_to_status(Grpc::Internal, &Failure::new(Code::Internal, what))
+        }
         ProposeError::Refused(what) => proto::failure_to_status(
             Grpc::FailedPrecondition,
             &Failure::new(Code::WrongState, what),

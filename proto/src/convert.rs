@@ -120,7 +120,7 @@ impl From<PartitionSpec> for v1::PartitionSpec {
             partition: spec.partition.0,
             table: spec.table.0,
             class: spec.class,
-            columns: spec.columns,
+            columns: spec.key.into(),
             ranges: spec.ranges.into_iter().map(range).collect(),
             left_out: spec.left_out,
         }
@@ -137,7 +137,7 @@ impl From<v1::PartitionSpec> for PartitionSpec {
             partition: PartitionNo(spec.partition),
             table: TableNo(spec.table),
             class: spec.class,
-            columns: spec.columns,
+            key: spec.columns.into(),
             ranges: spec.ranges.into_iter().map(range).collect(),
             left_out: spec.left_out,
         }

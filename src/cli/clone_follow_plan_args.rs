@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
-use common::plan::data_loss::LossAcceptance;
+use common::plan::loss_acceptance::LossAcceptance;
 use common::row::conversion::Zone;
 use common::spec::transform_rules::TypeCast;
 

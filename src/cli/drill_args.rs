@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use common::plan::data_loss::LossAcceptance;
+use common::plan::loss_acceptance::LossAcceptance;
 use common::spec::transform_rules::TypeCast;
 
 use super::help_text::heading;

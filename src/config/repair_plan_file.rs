@@ -8,6 +8,7 @@ use common::base::error_code::{Code, Failure};
 use common::base::failure_json::API_VERSION;
 use common::spec::group::GroupMember;
 use common::spec::job::JobSpec;
+use common::stored;
 use common::verify::{DifferenceKind, RowDifference, TableRange};
 use control::status::VerifyStatus;
 use serde::{Deserialize, Serialize};
@@ -97,8 +98,8 @@ impl RepairPlan {
 /// Atomically writes the plan of a job, or the plans of a group's members.
 pub fn write(path: &Path, plans: &[RepairPlan]) -> Result<()> {
     let text = match plans {
-        [plan] if plan.group.is_none() => serde_json::to_string_pretty(plan),
-        _ => serde_json::to_string_pretty(plans),
+        [plan] if plan.group.is_none() => serde_json::to_string_pretty(&stored::versioned(plan)),
+        _ => serde_json::to_string_pretty(&Vec::from_iter(plans.iter().map(stored::versioned))),
     };
     let text = text.map_err(|error| Failure::new(Code::Internal, error.to_string()))?;
     html::write_atomically(path, &format!("{text}\n"))
@@ -112,9 +113,12 @@ pub fn read(path: &Path) -> Result<Vec<RepairPlan>> {
     };
     let text = std::fs::read_to_string(path).map_err(|error| wrong(error.to_string()))?;
     let plans: serde_json::Result<Vec<RepairPlan>> = if text.trim_start().starts_with('[') {
-        serde_json::from_slice(text.as_bytes())
+        serde_json::from_str(&text).and_then(|members: Vec<serde_json::Value>| {
+            let read = |plan: &serde_json::Value| stored::from_json(plan.to_string().as_bytes());
+            members.iter().map(read).collect()
+        })
     } else {
-        serde_json::from_slice(text.as_bytes()).map(|plan| vec![plan])
+        stored::from_json(text.as_bytes()).map(|plan| vec![plan])
     };
     let plans = plans.map_err(|error| wrong(error.to_string()))?;
     if plans.is_empty() {

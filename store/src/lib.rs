@@ -15,8 +15,7 @@ mod replica;
 pub use self::entry::{ChangePart, LogRecord};
 pub use self::replica::{Draft, PreparedChange, Replica};
 
-/// The format that this release writes. Raising it requires a step in `migrations/`.
-pub const FORMAT: u32 = 2;
+pub use common::stored::FORMAT;
 
 /// The reason why stored state cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

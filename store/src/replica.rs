@@ -14,9 +14,10 @@ use control::record::Change;
 use control::state::State;
 
 use crate::compression::{compress, decompress};
-use crate::document::{self, Document};
+use crate::document;
 use crate::migrations::{decode_state, migrate};
 use crate::{ChangePart, FORMAT, LogRecord, StoreError, check_format};
+use common::stored::document::Document;
 
 /// Maximum size of the change data in one log entry.
 const PART_BYTES_MAX: usize = 1 << 20;

@@ -16,7 +16,7 @@ use common::plan::preflight_result::Check;
 use common::plan::split_and_loss_summary::SplitSummary;
 use common::protocol::lease::TxnId;
 use common::protocol::table_sync::SyncContext;
-use common::protocol::task::{TaskKind, TaskResult};
+use common::protocol::task::TaskKind;
 use common::row::conversion::{Conversion, Converter};
 use common::row::digest::Digest;
 use common::schema::{CanonicalType, StoredForm, TableSchema};
@@ -65,7 +65,6 @@ fn serialized_formats_match_golden_files() {
         .json::<EventKind>("output/event")
         .json::<Failure>("values/failure")
         .message_pack::<TaskKind>("values/task")
-        .message_pack::<TaskResult>("values/task_result")
         .json::<HookCall>("output/hook_call")
         .message_pack::<State>("raft/state")
         .message_pack::<Applied>("raft/command_result")

@@ -139,6 +139,32 @@ async fn a_target_that_was_completed_without_a_cutover_is_protected() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_older_job_cannot_resync_an_active_target() {
+    let lab = TestEnv::new(&[Kind::Mariadb]).await.expect("available");
+    let (source, target) = create_databases(&lab, Kind::Mariadb).await;
+    let older = |args: &[&str]| {
+        let command = [
+            "clone",
+            &source.url,
+            &target.url,
+            "--follow",
+            "--state-dir=older",
+        ];
+        Sterna::new(lab.dir.path(), &[&command, args].concat())
+    };
+    let mut interrupted = older(&[]).spawn();
+    interrupted.wait_output("in sync", short_wait()).await;
+    interrupted.kill().await;
+    let newer = ["--target-mode=recreate", "--complete"];
+    lab.follow(&source, &target, &newer).ok().await;
+    target.exec(&["INSERT INTO item VALUES (2)"]).await;
+
+    let refused = older(&["--resync", "--complete"]).run().await;
+    assert!(refused.stderr.contains("ST3009"), "{refused}");
+    assert_eq!(target.query_bool(HAS_NEW_ROW).await, Ok(true));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_failback_moves_the_protection_to_the_source() {
     let hook = "stop = { exec = ['true'] }";
     for (kind, stop) in [

@@ -12,6 +12,7 @@ use common::protocol::lease::{Epoch, Lease, WorkUnit};
 use common::protocol::messages::{Directive, WorkOrder, WorkUnitOutcome};
 use common::protocol::task::{TaskKind, TaskResult, WriteDetectionResult};
 use common::row::digest::Digest;
+use common::schema::RangeKey;
 use common::spec::job::{Endpoint, JobSpec};
 use fake_coordinator::{FakeCoordinator, FakeRole, until};
 use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection};
@@ -153,21 +154,21 @@ impl WorkerFixture {
         let partitions = (0u32..).zip(plan.partitions());
         let spec = |(no, (table, class, buckets)): (u32, (TableNo, u32, Vec<u32>))| {
             let split = &plan.table(table).split;
-            let columns = match split {
-                TableSplit::Bucketed { columns, .. } => columns.clone(),
+            let key = match split {
+                TableSplit::Bucketed { columns, .. } => RangeKey::values(columns.clone()),
                 TableSplit::Hashed(hash) => hash.to_key(),
-                _ => Vec::new(),
+                _ => RangeKey::default(),
             };
             PartitionSpec {
                 partition: PartitionNo(no),
                 table,
                 class,
-                ranges: if columns.is_empty() {
+                ranges: if key.columns.is_empty() {
                     Vec::new()
                 } else {
                     buckets.iter().map(|bucket| split.range(*bucket)).collect()
                 },
-                columns,
+                key,
                 left_out: false,
             }
         };
@@ -374,8 +375,5 @@ fn digest_result(rows: Digest, has_nulls: bool) -> TaskResult {
         rows: 2,
         sum: 310_810_046_333_803_677_134_689_431_972_709_949_012,
     };
-    TaskResult::Batch(vec![
-        TaskResult::Digested(nulls),
-        TaskResult::Digested(rows),
-    ])
+    TaskResult::Digested(rows).with_findings(|findings| findings.target_nulls = Some(nulls))
 }

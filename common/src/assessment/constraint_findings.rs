@@ -3,12 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::finding::{Finding, Severity};
-use super::scan_result::{ColumnProblems, Example, ValueProblem};
+use super::scan_result::Example;
 use crate::spec::job::JobSpec;
-
-/// [`ColumnProblems`] is a released type, so a violation travels in place of a column's name, after a
-/// character that no name contains.
-const PREFIX: char = '\0';
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConstraintKind {
@@ -37,18 +33,28 @@ pub enum Violation {
     Unchecked,
 }
 
-impl Violation {
-    /// Returns the scan result for `count` rows that violate the constraint with this title.
-    pub fn to_problems(self, title: &str, count: u64, examples: Vec<Example>) -> ColumnProblems {
-        let label = serde_json::to_string(&(self, title)).expect("a label is serializable");
-        let mut problems = ColumnProblems {
-            column: format!("{PREFIX}{label}"),
-            ..ColumnProblems::default()
-        };
-        problems.add(ValueProblem::RuleFailed, count, examples);
-        problems
-    }
+/// The rows that violate one constraint.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ViolatingRows {
+    pub violation: Violation,
+    /// The constraint's title.
+    pub constraint: String,
+    pub count: u64,
+    pub examples: Vec<Example>,
+}
 
+impl ViolatingRows {
+    pub fn unchecked(constraint: String) -> ViolatingRows {
+        ViolatingRows {
+            violation: Violation::Unchecked,
+            constraint,
+            count: 0,
+            examples: Vec::new(),
+        }
+    }
+}
+
+impl Violation {
     fn describe(self) -> (&'static str, Severity, &'static str) {
         use Severity::{Blocking, Warning};
         match self {
@@ -92,15 +98,14 @@ impl Violation {
     }
 }
 
-/// Returns the findings for the violations among a table's scan results.
+/// Returns the findings for a table's violations.
 pub(super) fn constraint_findings(
     spec: &JobSpec,
     table: &str,
-    scanned: &[ColumnProblems],
+    scanned: &[ViolatingRows],
 ) -> Vec<Finding> {
-    let finding = |found: &ColumnProblems| {
-        let label = found.column.strip_prefix(PREFIX)?;
-        let (violation, title): (Violation, String) = serde_json::from_str(label).ok()?;
+    let finding = |found: &ViolatingRows| {
+        let (violation, title) = (found.violation, &found.constraint);
         let (code, severity, text) = violation.describe();
         let mut finding = Finding::new(code, severity, (table, ""), format!("{text} {title}"));
         match violation {
@@ -108,8 +113,7 @@ pub(super) fn constraint_findings(
             Violation::Occupied if spec.has_rows() => None,
             Violation::Unchecked => Some(finding),
             _ => {
-                let entry = found.problems.first()?;
-                (finding.count, finding.examples) = (Some(entry.count), entry.examples.clone());
+                (finding.count, finding.examples) = (Some(found.count), found.examples.clone());
                 let advice = "correct these rows on the source, change the target's definition, or \
                               skip them with a `filter`";
                 Some(finding.with_choice(None, advice))

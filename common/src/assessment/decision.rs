@@ -4,7 +4,7 @@ use serde::Serialize;
 
 use super::finding::{Finding, Severity};
 use super::scan_result::Resolution;
-use crate::plan::data_loss::LossAcceptance;
+use crate::plan::loss_acceptance::LossAcceptance;
 use crate::row::conversion::Zone;
 use crate::spec::job::JobSpec;
 use crate::spec::transform_rules::TypeCast;

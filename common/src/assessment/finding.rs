@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use super::scan_result::{Example, Resolution};
-use crate::plan::data_loss::LossAcceptance;
+use crate::plan::loss_acceptance::LossAcceptance;
 use crate::spec::job::{JobSpec, TargetMode, exact_pattern};
 use crate::spec::transform_rules::ComputedColumn;
 
@@ -110,10 +110,10 @@ impl Resolution {
                 ty: type_name,
                 expression,
             }),
-            Self::Accept(loss) => spec.accept.push(LossAcceptance {
+            Self::Accept(loss) => spec.accept.push(LossAcceptance::conversion(
                 loss,
-                column: exact_pattern(&format!("{table}.{column}")),
-            }),
+                exact_pattern(&format!("{table}.{column}")),
+            )),
             Self::ExcludeTable => spec.exclude.push(exact_pattern(table)),
             Self::InfiniteZeroDates => spec.infinite_zero_dates = true,
             Self::SourceEncoding(names) => spec.source_encoding = Some(names),

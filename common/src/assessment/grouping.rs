@@ -10,7 +10,7 @@ use super::report::GEOMETRY_AS_BYTES;
 use super::scan_result::Resolution;
 use crate::engine::type_name_parser::parse_canonical_type;
 use crate::plan::Plan;
-use crate::plan::data_loss::Loss;
+use crate::plan::loss_acceptance::Accepted;
 use crate::schema::{CanonicalType as T, Engine, StoredForm};
 use crate::spec::job::JobSpec;
 
@@ -90,9 +90,9 @@ fn decide(group: &[&Finding], columns: &BTreeMap<String, ColumnPair<'_>>) -> Opt
         let columns = subjects.iter().filter_map(|it| columns.get(it).copied());
         settings = casts_by_type(&Vec::from_iter(columns), to);
     }
-    let description = match first.code.parse::<Loss>() {
+    let description = match first.code.parse() {
         // These descriptions differ mostly in their columns' types.
-        Ok(loss) if group.len() > 1 => loss.title().to_owned(),
+        Ok(Accepted::Conversion(loss)) if group.len() > 1 => loss.title().to_owned(),
         _ => join_distinct(group.iter().map(|it| it.description.as_str())),
     };
     let mut decision = Decision::new(first.code, subjects, description)?;

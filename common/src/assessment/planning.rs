@@ -4,7 +4,8 @@
 use super::finding::{Finding, Severity};
 use super::scan_result::Resolution;
 use crate::base::error_code::{Code, Failure};
-use crate::plan::data_loss::{Loss, LossAcceptance};
+use crate::plan::data_loss::Loss;
+use crate::plan::loss_acceptance::LossAcceptance;
 use crate::plan::{self, Plan, TablePlan, naming};
 use crate::schema::table_index::TableIndex;
 use crate::schema::{
@@ -95,6 +96,7 @@ impl TrialPlanner<'_> {
             })),
             notes: Vec::new(),
             servers: None,
+            findings: Default::default(),
         };
         let spec = plan::with_applicable_rules(spec, &catalog);
         Ok(plan_assessment(catalog, &spec, 0, 1)?.tables.remove(0))

@@ -36,10 +36,12 @@ pub fn collect_findings(
         spec: reduced,
     } = job;
     for table in &plan.tables {
-        let problems = scanned
-            .get(&table.source.full_name())
-            .map_or(&[][..], |it| &it.problems);
+        let name = table.source.full_name();
+        let verdict = scanned.get(&name);
+        let problems = verdict.map_or(&[][..], |it| &it.problems);
         findings.extend(table_findings(spec, &plan, table, problems));
+        let violations = verdict.map_or(&[][..], |it| &it.violations);
+        findings.extend(constraint_findings(spec, &name, violations));
     }
     if spec.makes_tables() {
         extend_to_foreign_keys(&plan, &mut findings);
@@ -112,7 +114,6 @@ fn table_findings(
                 .map(|entry| column.explain_conversion(column.finding(entry, resolution.clone()))),
         );
     }
-    findings.extend(constraint_findings(spec, &name, problems));
     findings
 }
 

@@ -5,7 +5,6 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::legacy_messages;
 use super::remedy::{Action, Remedy, RunMode, StepKind, action_text};
 
 /// The way a failed operation is handled. The connector classifies each error once.
@@ -428,14 +427,11 @@ impl Failure {
         self.details.remedies.push(RenderedRemedy { fix, remedy });
     }
 
-    /// The typed form of each entry of [`Failure::fixes`].
+    /// The typed form of each entry of [`Failure::fixes`]. Text without one applies to every kind of job.
     pub fn remedies(&self) -> Vec<Remedy> {
         let typed = |fix: &String| {
             let known = self.details.remedies.iter().find(|known| known.fix == *fix);
-            known.map_or_else(
-                || legacy_messages::remedy(fix),
-                |known| known.remedy.clone(),
-            )
+            known.map_or_else(|| Remedy::step(fix), |known| known.remedy.clone())
         };
         self.fixes.iter().map(typed).collect()
     }

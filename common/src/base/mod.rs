@@ -10,7 +10,6 @@ pub mod failure_json;
 pub mod fault_injection;
 pub mod glob_pattern;
 pub mod id;
-pub mod legacy_messages;
 pub mod limits;
 pub mod log_position;
 pub mod remedy;

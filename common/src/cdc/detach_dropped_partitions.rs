@@ -22,7 +22,7 @@ pub fn partitions_to_detach(
         unreplicated
             .aside
             .get(&TableNo(*at as u32))
-            .is_some_and(|suspended| suspended.gone)
+            .is_some_and(|suspended| suspended.is_gone())
     };
     let mut dropped: Vec<usize> = (0..tables.len()).filter(is_dropped).collect();
     if dropped.is_empty()

@@ -1,22 +1,21 @@
 //! Engine-independent types for change data capture (CDC): change log positions, row changes,
 //! checkpoints and replication progress.
 
-pub mod awaited_ddl;
 pub mod detach_dropped_partitions;
 pub mod foreign_key_cascade;
 pub mod lineage;
 pub mod net_changes;
 pub mod refresh_planned_objects;
 pub mod row_projection;
-mod stale_table;
 pub mod table_counts;
+mod table_suspension;
 mod untraced_cascades;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-pub use self::stale_table::StaleCause;
+pub use self::table_suspension::{StaleCause, SuspensionKind, TableSuspension};
 use crate::archive::SchemaChange;
 use crate::base::id::{JobUid, Millis, TableNo};
 use crate::base::limits::FOLLOW_IN_SYNC_MS;
@@ -159,7 +158,7 @@ impl UnreplicatedTables {
 
     /// Returns whether every selected table that still exists on the source is being replicated.
     pub fn is_all_followed(&self) -> bool {
-        self.newcomers.is_empty() && self.aside.values().all(|table| table.gone)
+        self.newcomers.is_empty() && self.aside.values().all(TableSuspension::is_gone)
     }
 
     /// Adds the suspended and new tables of `other`. The need for a reload overrides staleness.
@@ -177,18 +176,11 @@ impl UnreplicatedTables {
     /// Marks as dropped each suspended table that `other` records as dropped.
     pub fn recall_gone(&mut self, other: &UnreplicatedTables) {
         for (no, table) in &mut self.aside {
-            table.gone |= other.aside.get(no).is_some_and(|known| known.gone);
+            if other.aside.get(no).is_some_and(TableSuspension::is_gone) {
+                *table = table.clone().into_gone();
+            }
         }
     }
-}
-
-/// The reason why replication of a table is suspended.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TableSuspension {
-    pub why: String,
-    /// Whether the table was dropped on the source. The target table keeps its rows.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub gone: bool,
 }
 
 /// The intent record of a table swap after a reload. It is written before the swap, so that a retry
@@ -249,18 +241,6 @@ impl LogState {
             .filter(|headroom| *headroom < HEADROOM_MS_MIN);
         bytes.is_some() || time.is_some()
     }
-
-    /// Returns a warning if [`LogState::is_headroom_low`].
-    pub fn warning(&self) -> Option<String> {
-        if !self.is_headroom_low() {
-            return None;
-        }
-        Some(
-            "the source will soon remove binlog or WAL data that the job still needs; \
-             increase its log retention"
-                .to_owned(),
-        )
-    }
 }
 
 /// The progress of a CDC task. It is shown in the status but never stored in the replicated state.
@@ -282,11 +262,34 @@ pub struct FollowProgress {
     /// Whether the target has become transactionally consistent, and has shown only whole source
     /// transactions since.
     pub caught_up: bool,
-    /// The reason why replication is stalled or is about to fail.
-    pub warning: Option<String>,
+    pub warning: Option<CdcWarning>,
+}
+
+/// The reason why replication is stalled or is about to fail.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum CdcWarning {
+    /// The tables and statements for which CDC waits until the user alters the target.
+    #[error("waiting for DDL: {0}")]
+    AwaitingDdl(String),
+    /// An error that the task retries by itself.
+    #[error("{0}")]
+    Retrying(String),
+    /// See [`LogState::is_headroom_low`].
+    #[error(
+        "the source will soon remove binlog or WAL data that the job still needs; \
+         increase its log retention"
+    )]
+    LowHeadroom,
 }
 
 impl FollowProgress {
+    pub fn awaited_ddl(&self) -> Option<&str> {
+        match &self.warning {
+            Some(CdcWarning::AwaitingDdl(what)) => Some(what),
+            _ => None,
+        }
+    }
+
     /// Returns the replication lag in milliseconds, if known.
     pub fn lag(&self) -> Option<u64> {
         (!self.lag_unknown).then_some(self.lag_ms)

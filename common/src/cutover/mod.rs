@@ -286,7 +286,7 @@ impl CutoverTask {
     }
 
     /// Returns whether the task drops the triggers of the active side but keeps its switch, which
-    /// records the fencing token and that the side is active. An older worker removes both.
+    /// records the fencing token and that the side is active.
     pub fn drops_only_triggers(&self) -> bool {
         self.held && matches!(self.act, CutoverOperation::Disarm { .. })
     }
@@ -429,9 +429,17 @@ impl ReverseReplication {
 pub struct InstalledBlocks {
     /// The longest time for which that made one table of the old side unavailable.
     pub blocked_ms: u64,
-    /// The new side's tables that are not part of the job, and must not be replicated back. Also lists
-    /// such columns: see [`target_only_columns`].
-    pub unrelated_tables: Vec<String>,
+    pub unrelated: UnrelatedObjects,
+}
+
+/// What only the new side of a switch has, and reverse replication therefore excludes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnrelatedObjects {
+    pub databases: Vec<String>,
+    pub tables: Vec<String>,
+    /// Those of `tables` that are excluded only while they are unchanged.
+    pub retained_tables: Vec<retained_tables::RetainedTable>,
+    pub columns: Vec<target_only_columns::TargetOnlyColumn>,
 }
 
 /// The method of blocking writes on the source: `stop` under `[cutover]`. All methods except

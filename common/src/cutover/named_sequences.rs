@@ -102,7 +102,7 @@ pub fn has_named_sequences(plan: &Plan, spec: &JobSpec) -> bool {
     let (from, to) = (plan.source.engine, plan.target.engine);
     let has_namesakes =
         from != to && !from.facts().is_file && !to.facts().is_file && !spec.makes_tables();
-    has_namesakes || !spec.sequence_ties().is_empty()
+    has_namesakes || !spec.sequences.is_empty()
 }
 
 /// Returns how to advance the sequences of `side`, which are `own`; `others` are those of the other
@@ -113,7 +113,7 @@ pub fn plan_advances(
     side: Side,
     (own, others): (&[Sequence], &[Sequence]),
 ) -> Result<Vec<SequenceAdvance>, Failure> {
-    let ties = spec.sequence_ties();
+    let ties = &spec.sequences;
     let is_known = |tie: &SequenceTie| own.iter().chain(others).any(|it| it.is_tied_by(tie));
     if let Some(tie) = ties.iter().find(|tie| !is_known(tie)) {
         return Err(invalid_tie(tie, "neither database has this sequence"));
@@ -198,7 +198,7 @@ fn invalid_tie(tie: &SequenceTie, reason: &str) -> Failure {
 
 /// Returns the names of the `target` sequences in the job's schemas that nothing advances.
 pub fn idle_sequences(spec: &JobSpec, source: &[Sequence], target: &[Sequence]) -> Vec<String> {
-    let ties = spec.sequence_ties();
+    let ties = &spec.sequences;
     let is_mapped = |schema: &String| spec.schema_map.iter().any(|(_, to)| to == schema);
     let idle = target.iter().filter(|it| {
         !it.is_linked

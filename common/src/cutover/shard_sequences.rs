@@ -212,7 +212,7 @@ impl<'a> OriginalSequences<'a> {
 
     /// Returns whether a shard's `sequence` belongs to the job, and not to another application.
     pub fn is_migrated(&self, spec: &JobSpec, sequence: &ShardSequence) -> bool {
-        let (name, ties) = (sequence.name.to_string(), spec.sequence_ties());
+        let (name, ties) = (sequence.name.to_string(), &spec.sequences);
         let has_original = self.find(sequence).is_some_and(|it| it.next.is_some());
         sequence.column.is_some()
             || (has_original && !sequence.is_owned && sequence.next.is_some())

@@ -64,11 +64,11 @@ pub fn as_planned_forward(table: &TablePlan, active: Side, known: Option<&TableP
             },
             unlike: false,
             encoding: None,
-            conversion: count_conversion(table, active, (source, target)).map(Converter::pack),
+            conversion: count_conversion(table, active, (source, target)).map(Box::new),
         });
         let requested = requested_conversion(table, active, (source, target));
         if requested.is_some() || verdict.converter().is_some_and(|it| it.clause().is_some()) {
-            verdict.conversion = requested.map(Converter::pack);
+            verdict.conversion = requested.map(Box::new);
         }
         verdict
     });

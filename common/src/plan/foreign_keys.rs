@@ -2,11 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::{Deserialize, Serialize};
-
 use super::{Plan, TablePlan};
 use crate::base::id::TableNo;
-use crate::schema::{Catalog, ForeignKey, ObjectStage, SchemaObject, TableRef, TableSchema};
+use crate::schema::{CutoverKeys, ForeignKey, TableRef, TableSchema};
 use crate::spec::job::FollowMode;
 
 /// A set of tables that foreign keys can reference: the exact names by schema and lowercase name.
@@ -49,46 +47,6 @@ impl ForeignKey {
     pub fn is_validated(&self) -> bool {
         let native = self.native.as_deref().unwrap_or_default();
         !native.ends_with(" NOT VALID") && !native.ends_with(" NOT ENFORCED")
-    }
-}
-
-/// The tables whose foreign keys a CDC job creates only at cutover or completion.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum CutoverKeys {
-    /// The tables with a parent outside the job, whose writers a lagging copy must not constrain.
-    External,
-    /// All tables, because the account cannot disable the target's foreign keys and triggers.
-    All,
-}
-
-impl CutoverKeys {
-    /// [`Catalog`] is a released type, so the choice travels as an object without statements.
-    fn object_kind(self) -> &'static str {
-        match self {
-            CutoverKeys::External => "external keys at cutover",
-            CutoverKeys::All => "all keys at cutover",
-        }
-    }
-
-    pub fn record(self, catalog: &mut Catalog) {
-        catalog.objects.push(SchemaObject {
-            kind: self.object_kind().to_owned(),
-            name: String::new(),
-            stage: ObjectStage::BeforeTables,
-            statements: Vec::new(),
-            undo: Vec::new(),
-            optional: true,
-            needs: Vec::new(),
-        });
-    }
-
-    pub(super) fn take(catalog: &mut Catalog) -> Option<CutoverKeys> {
-        [Self::External, Self::All].into_iter().find(|keys| {
-            let count = catalog.objects.len();
-            catalog.objects.retain(|it| it.kind != keys.object_kind());
-            catalog.objects.len() < count
-        })
     }
 }
 

@@ -38,7 +38,7 @@ pub fn propose_classes(
     RowHash { columns, classes }.to_sample()
 }
 
-/// Turns each proposed hash into [`TableSplit::Hashed`] or [`TableSplit::Whole`]. Classes beyond
+/// Confirms each proposed hash, or replaces it by [`TableSplit::Whole`]. Classes beyond
 /// the number of `writers` add scans but no speed, so only a few are kept for workers that join later.
 ///
 /// In a CDC job, a table without a key also loses any split by a rowid or an uncopied key, because
@@ -47,11 +47,9 @@ pub(super) fn restrict_splits(mut plan: Plan, spec: &JobSpec, writers: u32) -> P
     let replays = plan.follow != FollowMode::Off && plan.source.archive.is_none();
     let cascading = tables_in_cascades(&plan.tables);
     for table in &mut plan.tables {
-        let TableSplit::Bucketed { columns, n, .. } = &table.split else {
-            continue;
-        };
-        let Some(hash) = RowHash::from_key(columns) else {
-            if replays && table.change_key().is_empty() {
+        let TableSplit::Hashed(hash) = &table.split else {
+            let is_bucketed = matches!(table.split, TableSplit::Bucketed { .. });
+            if is_bucketed && replays && table.change_key().is_empty() {
                 table.split = TableSplit::Whole;
             }
             continue;
@@ -59,7 +57,7 @@ pub(super) fn restrict_splits(mut plan: Plan, spec: &JobSpec, writers: u32) -> P
         let classes = writers
             .max(CLASSES_MAX / 2)
             .min(plan.target.writers_max)
-            .min(*n);
+            .min(hash.classes);
         let is_by_key = table.source.change_key() == hash.columns;
         let is_safe = match plan.follow {
             // Nothing would notice an update that moves a row into a class that was already read.
@@ -68,7 +66,10 @@ pub(super) fn restrict_splits(mut plan: Plan, spec: &JobSpec, writers: u32) -> P
             _ => can_replay_by_class(table) && !cascading.contains(&table.source.name),
         };
         table.split = if is_safe && classes > 1 {
-            TableSplit::Hashed(RowHash { classes, ..hash })
+            TableSplit::Hashed(RowHash {
+                classes,
+                ..hash.clone()
+            })
         } else {
             TableSplit::Whole
         };

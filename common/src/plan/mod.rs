@@ -10,6 +10,7 @@ pub mod definition_policy;
 pub mod foreign_keys;
 mod generated_columns;
 pub mod hash_split;
+pub mod loss_acceptance;
 pub mod mapping;
 pub mod naming;
 pub mod objects;
@@ -24,7 +25,6 @@ pub mod split_and_loss_summary;
 pub mod strategy;
 mod table_groups;
 mod table_reload_planning;
-pub mod unlogged_cascades;
 
 use std::collections::BTreeSet;
 
@@ -41,7 +41,9 @@ use crate::base::error_code::{Code, Failure};
 use crate::base::id::{PartitionNo, TableNo};
 use crate::base::limits;
 use crate::row::batch::StoredAs;
-use crate::schema::inventory::{Inventory, Item, Notes};
+use crate::row::range_key::RangeKey;
+use crate::row::row_hash::RowHash;
+use crate::schema::inventory::{Item, Notes};
 use crate::schema::ported_object::PortedObject;
 use crate::schema::{
     CanonicalType, Catalog, CdcAvailability, CellForm, Column, EndpointFacts, Engine,
@@ -240,8 +242,9 @@ pub struct PartitionSpec {
     pub table: TableNo,
     /// The partition's class number within its table.
     pub class: u32,
-    /// The key columns of the ranges, in order; empty if the partition is the whole table.
-    pub columns: Vec<String>,
+    /// Without columns if the partition is the whole table.
+    #[serde(rename = "columns")]
+    pub key: RangeKey,
     pub ranges: Vec<KeyRange>,
     /// Whether to skip reading, because the table was altered and will be reloaded separately.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -389,9 +392,11 @@ pub fn build_plan_among(
     let spec = &spec.reading(&catalog.source);
     let others = &*without_dropped_tables(others, spec, &catalog.tables);
     let to = catalog.target.engine;
-    let (inventory, mut notes) = Inventory::take_with_notes(&mut catalog);
+    let inventory = std::mem::take(&mut catalog.findings.inventory);
+    let mut notes = Notes::default();
+    notes.append(&mut catalog.notes);
     table_schema::reject_mask_leaks(&catalog, spec)?;
-    let heaps = HeapLayouts::take_from(&mut catalog);
+    let heaps = HeapLayouts::from_catalog(&catalog);
     let generated = generated_columns::GeneratedColumns::find(&catalog);
     prepare_canonical_reads(&mut catalog, spec, others);
     let snapshot = reads_snapshot(spec, catalog.log.as_ref());
@@ -399,7 +404,7 @@ pub fn build_plan_among(
     let spec = &with_derived_rules(spec, &catalog, others)?;
     let (shaping, mapped) = transform_and_map(&mut catalog, spec, others, &mut notes.items)?;
     notes.extend(shaping.notes.into_iter().chain(mapped.notes));
-    let strategy = take_strategy(&mut catalog, slots);
+    let strategy = PlanStrategy::for_catalog(&catalog, slots);
     let objects = objects_to_migrate(&mut catalog, spec, &mut notes);
     let writers = slots.min(catalog.target.writers_max).max(1);
     let shapes = shaping.tables.into_iter().zip(mapped.tables);
@@ -464,16 +469,6 @@ fn with_derived_rules(
         existing,
         (catalog.source.engine, catalog.target.engine),
     ))
-}
-
-/// Returns the strategy, with the findings that inspection has attached to the catalog.
-fn take_strategy(catalog: &mut Catalog, slots: u32) -> PlanStrategy {
-    let mut strategy = PlanStrategy::for_catalog(catalog, slots);
-    strategy.untraced_children = unlogged_cascades::take(catalog);
-    strategy.cutover_keys = foreign_keys::CutoverKeys::take(catalog);
-    strategy.claimed_tables = scope::take_claims(catalog);
-    strategy.unrelated_databases = scope::unrelated_databases::take(catalog);
-    strategy
 }
 
 /// Chooses hash classes, page ranges and table groups, which depend on the rest of the plan.
@@ -651,15 +646,18 @@ pub fn with_applicable_rules(spec: &JobSpec, catalog: &Catalog) -> JobSpec {
     spec
 }
 
-fn build_split(key: KeySample, n: u32, seed: u64) -> TableSplit {
-    if key.columns.is_empty() || key.bounds.is_empty() {
+fn build_split(sample: KeySample, n: u32, seed: u64) -> TableSplit {
+    if sample.key.columns.is_empty() || sample.bounds.is_empty() {
         return TableSplit::Whole;
     }
-    let buckets = key.bounds.len() as u32 + 1;
+    let buckets = sample.bounds.len() as u32 + 1;
     let n = n.min(buckets);
+    if let Some(hash) = sample.key.row_hash() {
+        return TableSplit::Hashed(RowHash { classes: n, ..hash });
+    }
     TableSplit::Bucketed {
-        columns: key.columns,
-        bounds: key.bounds,
+        columns: sample.key.columns,
+        bounds: sample.bounds,
         n,
         seed,
         dealt: true,
@@ -705,7 +703,8 @@ fn adapt_to_target_version(mut plan: Plan) -> Plan {
 
 #[cfg(test)]
 mod tests {
-    use super::data_loss::{LossAcceptance, PossibleLoss};
+    use super::data_loss::PossibleLoss;
+    use super::loss_acceptance::LossAcceptance;
     use super::*;
     use crate::schema::KeyBound;
     use crate::spec::job::Endpoint;
@@ -713,10 +712,7 @@ mod tests {
 
     fn sample(bounds: u32, bytes: usize) -> KeySample {
         let bound = |at: u32| KeyBound(vec![format!("{at:0bytes$}")]);
-        KeySample {
-            columns: vec!["id".to_owned()],
-            bounds: (0..bounds).map(bound).collect(),
-        }
+        KeySample::new(vec!["id".to_owned()], (0..bounds).map(bound).collect())
     }
 
     #[test]
@@ -822,6 +818,7 @@ mod tests {
             there: None,
             notes: Vec::new(),
             servers: None,
+            findings: Default::default(),
         };
         let mut spec = JobSpec::new(
             "j",
@@ -840,10 +837,10 @@ mod tests {
         }];
         let mut plan = build_plan(catalog, &spec, 0, 1).expect("a plan");
         spec.rules.clear();
-        spec.accept = vec![LossAcceptance {
-            loss: Loss::ZeroDate,
-            column: "Orders.placedAt".to_owned(),
-        }];
+        spec.accept = vec![LossAcceptance::conversion(
+            Loss::ZeroDate,
+            "Orders.placedAt".to_owned(),
+        )];
         plan.accept_anew(&spec);
         let accepted = PossibleLoss {
             loss: Loss::ZeroDate,

@@ -1,10 +1,11 @@
 //! Decides which tables are copied by page ranges: those that no key splits, and those whose key
 //! ranges would read every page many times.
 
-use super::page_ranges::{HeapLayout, PageSplit};
+use super::page_ranges::PageSplit;
 use super::partitioner::{TableSplit, partition_count};
 use super::scope::RowScope;
 use super::{Plan, TablePlan, buckets_wanted};
+use crate::row::key_range::HeapLayout;
 use crate::schema::{Catalog, CellForm};
 use crate::spec::job::{FollowMode, JobSpec};
 
@@ -12,13 +13,8 @@ use crate::spec::job::{FollowMode, JobSpec};
 pub(super) struct HeapLayouts(Vec<Option<HeapLayout>>);
 
 impl HeapLayouts {
-    pub(super) fn take_from(catalog: &mut Catalog) -> HeapLayouts {
-        let tables = catalog.tables.iter_mut();
-        HeapLayouts(
-            tables
-                .map(|table| HeapLayout::take_from(&mut table.key))
-                .collect(),
-        )
+    pub(super) fn from_catalog(catalog: &Catalog) -> HeapLayouts {
+        HeapLayouts(catalog.tables.iter().map(|table| table.key.heap).collect())
     }
 
     /// Replaces the split of each table that is better read by pages.

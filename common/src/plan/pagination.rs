@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::{Plan, TablePlan};
 use crate::base::id::TableNo;
 use crate::base::limits::PAGE_BYTES;
+use crate::schema::inventory::Item;
 use crate::schema::ported_object::PortedObject;
 use crate::schema::{Catalog, InspectedTable, SchemaObject, TableSchema};
 use crate::verify::SchemaDifference;
@@ -24,6 +25,7 @@ pub enum CatalogPage {
     Tables(Vec<InspectedTable>),
     Objects(Vec<SchemaObject>),
     Notes(Vec<String>),
+    InventoryItems(Vec<Item>),
     ExistingTables(Vec<TableSchema>),
     ExistingObjects(Vec<SchemaObject>),
 }
@@ -51,6 +53,8 @@ impl Catalog {
         pages.extend(paginate(take(&mut self.tables)).map(CatalogPage::Tables));
         pages.extend(paginate(take(&mut self.objects)).map(CatalogPage::Objects));
         pages.extend(paginate(take(&mut self.notes)).map(CatalogPage::Notes));
+        let items = take(&mut self.findings.inventory.items);
+        pages.extend(paginate(items).map(CatalogPage::InventoryItems));
         if let Some(existing) = &mut self.there {
             pages.extend(paginate(take(&mut existing.tables)).map(CatalogPage::ExistingTables));
             pages.extend(paginate(take(&mut existing.objects)).map(CatalogPage::ExistingObjects));
@@ -63,6 +67,7 @@ impl Catalog {
             CatalogPage::Tables(tables) => self.tables.extend(tables),
             CatalogPage::Objects(objects) => self.objects.extend(objects),
             CatalogPage::Notes(notes) => self.notes.extend(notes),
+            CatalogPage::InventoryItems(items) => self.findings.inventory.items.extend(items),
             CatalogPage::ExistingTables(tables) => {
                 self.there.get_or_insert_default().tables.extend(tables)
             }

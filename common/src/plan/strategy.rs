@@ -6,10 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::id::TableNo;
 use crate::base::limits::COMPARISON_SLICES_MAX;
-use crate::plan::foreign_keys::CutoverKeys;
 use crate::schema::inventory::Inventory;
 use crate::schema::log_gap::LogGap;
-use crate::schema::{Catalog, TableSchema};
+use crate::schema::{Catalog, CutoverKeys, TableSchema};
 use crate::spec::group::GroupMember;
 
 /// How a plan's work is divided into partitions and tasks.
@@ -95,7 +94,12 @@ impl PlanStrategy {
     /// Returns the strategy of a new plan whose snapshot uses at most half of a server's connections.
     pub(super) fn for_catalog(catalog: &Catalog, slots: u32) -> PlanStrategy {
         let (source, target) = (&catalog.source, &catalog.target);
+        let findings = &catalog.findings;
         PlanStrategy {
+            untraced_children: findings.untraced_children.clone(),
+            cutover_keys: findings.cutover_keys,
+            claimed_tables: findings.claimed_tables.clone(),
+            unrelated_databases: findings.unrelated_databases.clone(),
             // Only a server discards its change log.
             retains_log: catalog.servers.is_some() && !source.engine.facts().is_file,
             snapshot_sessions_max: Some(source.writers_max / 2).filter(|sessions| *sessions > 0),

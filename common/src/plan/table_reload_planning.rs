@@ -3,7 +3,8 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::data_loss::{Loss, LossAcceptance};
+use super::data_loss::Loss;
+use super::loss_acceptance::LossAcceptance;
 use super::{Plan, TablePlan};
 use crate::base::glob_pattern::{Pattern, escape};
 use crate::base::id::TableNo;
@@ -185,10 +186,8 @@ impl TablePlan {
                     .iter()
                     .any(|it| it.loss == loss && Pattern::stored(&it.column).is_match(&column));
                 if !is_stated && (has_same_type || loss != Loss::TypeCast) {
-                    spec.accept.push(LossAcceptance {
-                        loss,
-                        column: escape(&column),
-                    });
+                    spec.accept
+                        .push(LossAcceptance::conversion(loss, escape(&column)));
                 }
             }
             if let Some(reverse) = spec.reverse.as_mut().filter(|_| verdict.unlike) {

@@ -1,7 +1,6 @@
 //! The protocol between the leader and workers: leases, directives, reports, tasks and their
 //! results.
 
-pub mod attached_items;
 pub mod job_context;
 pub mod job_records;
 pub mod job_resources;
@@ -13,3 +12,4 @@ pub mod server_capacity;
 pub mod snapshot_task;
 pub mod table_sync;
 pub mod task;
+pub mod task_findings;

@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use super::table_sync::SyncStep;
 use crate::base::id::TableNo;
 use crate::cdc::{Checkpoint, Position, ResyncSnapshots, StartPosition, UnreplicatedTables};
-use crate::schema::KeyRange;
 use crate::schema::server_identity::{JobServers, ServerInstance};
+use crate::schema::{KeyRange, RangeKey};
 
 /// The parameters of the task that proves that a new source server continues the job's history.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,9 +43,9 @@ pub enum ResyncTask {
     },
     /// Make one part of a target table equal to the source.
     Repair(ResyncPart),
-    /// Fence the `abandoned_lanes`, and store in the checkpoint what the replay needs, unless the
-    /// job's context names another [`SyncStep`](super::table_sync::SyncStep).
-    Seal {
+    /// Fence the `abandoned_lanes`, and perform a step that concerns all synced tables.
+    Step {
+        step: SyncStep,
         from: StartPosition,
         snapshots: ResyncSnapshots,
         has_unique_indexes: bool,
@@ -59,7 +60,7 @@ pub struct ResyncPart {
     /// The apply lane whose fence row the part's writes check. No other part of the job uses it.
     pub lane: u32,
     /// The columns and bounds of the part; `None` for a whole table, which the worker may split.
-    pub range: Option<(Vec<String>, KeyRange)>,
+    pub range: Option<(RangeKey, KeyRange)>,
     /// The number of times that the target has rejected the part's rows.
     pub rejections: u32,
     /// Whether the part may delete rows of other parts that hold its unique values.
@@ -103,7 +104,7 @@ impl ResyncTask {
     pub fn part(&self) -> Option<&ResyncPart> {
         match self {
             ResyncTask::Repair(part) => Some(part),
-            ResyncTask::Start { .. } | ResyncTask::Seal { .. } => None,
+            ResyncTask::Start { .. } | ResyncTask::Step { .. } => None,
         }
     }
 }

@@ -111,9 +111,8 @@ pub enum SourceActivity {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SnapshotResult {
-    /// A holder that cannot prove the identity of its tables sends a `Batch` of this result and its
-    /// DDL baseline as `Noted`.
-    Opened(OpenedSnapshot),
+    /// A holder that cannot prove the identity of its tables adds its DDL baseline.
+    Opened(OpenedSnapshot, Option<String>),
     /// The worker cannot open the same snapshot as the others.
     NotImported,
     Counted(SnapshotRowCounts),

@@ -68,14 +68,13 @@ pub enum SyncMode {
     NoReplay,
 }
 
-/// A step of a sync that concerns all of its tables. `ResyncTask` is released, so each is sent as a
-/// `Seal` task.
+/// A step of a sync that concerns all of its tables.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SyncStep {
     /// Fence CDC, and wait until every logged commit is visible on the source. Returns `Followed`.
     Hold,
-    /// Create the definitions that the rows need. Returns `SecuredLate` with the tables to reload.
+    /// Create the definitions that the rows need. Returns `Prepared`.
     Prepare,
     /// Store what the replay needs. Without a replay, only fence the abandoned lanes.
     Seal,
@@ -92,8 +91,8 @@ pub struct SyncContext {
     pub tables: BTreeMap<TableNo, StaleCause>,
     /// The request that the sync serves. It restricts the tables whose cause is `Requested`.
     pub request: Option<SyncRequest>,
-    /// The meaning of the job's newest `Seal` task. It changes without a new revision.
-    pub step: Option<(TaskNo, SyncStep)>,
+    /// The job's newest step task; no older one may act on this context. It changes without a new revision.
+    pub step_task: Option<TaskNo>,
     /// Set on a new target server, where the sync also restores the definitions of all other tables.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub new_target: Option<FinishedWork>,

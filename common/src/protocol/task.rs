@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 use super::lease::Epoch;
 use super::recovery_task::{FailoverTask, RecoveryResult, ResyncPart, ResyncTask};
 use super::snapshot_task::{SnapshotResult, SnapshotTask};
+use super::table_sync::SyncStep;
+use super::task_findings::TaskFindings;
+use crate::assessment::constraint_findings::ViolatingRows;
 use crate::base::id::{JobId, JobUid, PartitionNo, TableNo};
 use crate::cdc::foreign_key_cascade::MissedCascades;
 use crate::cdc::{Checkpoint, Position, StartPosition, UnreplicatedTables};
@@ -16,7 +19,7 @@ use crate::plan::PartitionSpec;
 use crate::plan::preflight_result::Check;
 use crate::row::digest::Digest;
 use crate::schema::ported_object::{ObjectStatus, PortState};
-use crate::schema::{Catalog, KeyRange, KeySample, WriteCounters};
+use crate::schema::{Catalog, KeyRange, KeySample, RangeKey, WriteCounters};
 use crate::verify::{
     DifferenceCounts, RangeResult, RepairResult, RowDifference, SchemaDifference, TableRange,
 };
@@ -79,7 +82,7 @@ pub enum TaskKind {
     /// Gather planner statistics for one target table.
     Analyze { table: TableNo },
     /// Check whether the source's write counters still equal `mark`. If not, an early read-back is
-    /// useful only with the target's horizon, which is returned as `Batch([Settled, Noted])`.
+    /// useful only with the target's horizon.
     ProbeWrites { table: TableNo, mark: WriteCounters },
     /// Run tasks of one kind, each for a small table, under one lease.
     Batch(Vec<TaskKind>),
@@ -232,7 +235,8 @@ pub enum TargetRangeScan {
     Wanted(u32),
     /// Read this range, which uses the target's column names and value format.
     Range {
-        columns: Vec<String>,
+        #[serde(rename = "columns")]
+        key: RangeKey,
         range: KeyRange,
     },
 }
@@ -347,6 +351,13 @@ impl TaskKind {
     pub fn resync_part(&self) -> Option<&ResyncPart> {
         match self {
             TaskKind::Resync(task) => task.part(),
+            _ => None,
+        }
+    }
+
+    pub fn sync_step(&self) -> Option<SyncStep> {
+        match self {
+            TaskKind::Resync(task) if let ResyncTask::Step { step, .. } = **task => Some(step),
             _ => None,
         }
     }
@@ -515,13 +526,22 @@ pub enum TaskResult {
     Noted(Vec<String>),
     Inspected(Box<Catalog>),
     Settled(WriteDetectionResult),
+    /// The result of [`TaskKind::ProbeWrites`], with the target's horizon if it has one.
+    Probed(WriteDetectionResult, Option<WriteCounters>),
+    WithFindings(Box<(TaskResult, TaskFindings)>),
+    /// For each table of an assessment, the rows that violate the target's constraints.
+    Violations(Vec<Vec<ViolatingRows>>),
+    /// The digest of each source range with which a snapshot's partitions were rewritten.
+    Rewritten(Vec<Digest>),
+    /// Whether each unit of a [`TaskKind::Resolve`] is committed.
+    Committed(Vec<bool>),
+    /// The tables that a sync cannot rewrite in place, and must reload.
+    Prepared(BTreeSet<TableNo>),
     Snapshot(SnapshotResult),
     Recovered(Box<RecoveryResult>),
-    Secured(StartPosition),
-    /// The CDC start position, with the source's write counters read just after it.
-    SecuredAt(StartPosition, Option<WriteCounters>),
-    /// The CDC start position and write counters, with the tables that were altered since planning.
-    SecuredLate {
+    /// The CDC start position, the source's write counters read just after it, and the tables that
+    /// were altered since planning.
+    Secured {
         secured: StartPosition,
         mark: Option<WriteCounters>,
         outdated: BTreeSet<TableNo>,
@@ -555,6 +575,17 @@ pub enum TaskResult {
         committed: u32,
         rolled_back: u32,
     },
+}
+
+impl TaskResult {
+    /// Returns the result of a `Secure` task that has found no altered table.
+    pub fn secured(secured: StartPosition, mark: Option<WriteCounters>) -> TaskResult {
+        TaskResult::Secured {
+            secured,
+            mark,
+            outdated: BTreeSet::new(),
+        }
+    }
 }
 
 /// The result of [`TaskKind::Catalogue`]: schema changes and unchanged tables on the source.

@@ -7,6 +7,8 @@ use serde::de::{SeqAccess, Visitor};
 use serde::ser::SerializeSeq;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use super::range_key::RangeKey;
+
 /// A boundary between two key ranges: one literal per column of the key or of a key prefix. The
 /// literals are opaque outside the source connector; only the source server compares them, with its
 /// own collation.
@@ -25,9 +27,39 @@ pub struct KeyRange {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeySample {
     /// The key columns that the bounds refer to; empty if the table cannot be split by key.
-    pub columns: Vec<String>,
+    #[serde(rename = "columns")]
+    pub key: RangeKey,
     /// The bounds, strictly ascending in the source's sort order. k bounds define k+1 buckets.
     pub bounds: PackedBounds,
+    /// Set if the planner may split the table by pages instead.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub heap: Option<HeapLayout>,
+}
+
+impl KeySample {
+    pub fn columns(&self) -> &[String] {
+        &self.key.columns
+    }
+
+    /// Returns a sample of the values of `columns`.
+    pub fn new(columns: Vec<String>, bounds: PackedBounds) -> KeySample {
+        KeySample {
+            key: RangeKey::values(columns),
+            bounds,
+            heap: None,
+        }
+    }
+}
+
+/// The physical layout of a source table that can be read by page ranges.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HeapLayout {
+    /// The number of pages; for a partitioned table, that of its largest table partition.
+    pub pages: u32,
+    /// The number of the table's file, which every rewrite changes. `None` for a partitioned table.
+    pub file: Option<u32>,
+    /// Whether the rows of a page belong to many key ranges, each of which would read the page.
+    pub is_scattered: bool,
 }
 
 /// A compactly stored ascending sequence of [`KeyBound`]s, serialized as a list.

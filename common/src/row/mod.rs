@@ -8,4 +8,5 @@ pub mod digest;
 pub mod json_normalization;
 pub mod key_range;
 pub(crate) mod partition_hash;
+pub mod range_key;
 pub mod row_hash;

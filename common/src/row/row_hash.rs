@@ -4,16 +4,14 @@
 //! server computes it to read one class, and CDC computes it for logged rows. Both must agree, and
 //! running jobs depend on the result, so the function can never change.
 //!
-//! A class travels like a key range: [`RowHash::to_key`] is the key, and class numbers are the bounds.
+//! A class is read like a key range: [`RowHash::to_key`] is the key, and class numbers are the bounds.
 
 use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
 use super::key_range::{KeyBound, KeyRange, KeySample};
-
-/// Starts the first column name of a hash key. No engine allows NUL in a name.
-const KEY_MARKER: &str = "\0hash mod ";
+use super::range_key::{RangeKey, RangeKind};
 
 /// The hashed columns of a table and its number of classes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,27 +21,20 @@ pub struct RowHash {
 }
 
 impl RowHash {
-    /// Returns the hash that `key` stands for, or `None` if `key` names real columns.
-    pub fn from_key(key: &[String]) -> Option<RowHash> {
-        let (marker, columns) = key.split_first()?;
-        Some(RowHash {
-            classes: marker.strip_prefix(KEY_MARKER)?.parse().ok()?,
-            columns: columns.to_vec(),
-        })
-    }
-
     /// Returns the key of a read request whose ranges are classes.
-    pub fn to_key(&self) -> Vec<String> {
-        let mut key = vec![format!("{KEY_MARKER}{}", self.classes)];
-        key.extend_from_slice(&self.columns);
-        key
+    pub fn to_key(&self) -> RangeKey {
+        RangeKey {
+            columns: self.columns.clone(),
+            kind: RangeKind::HashClasses(self.classes),
+        }
     }
 
     /// Returns a sample with one bucket per class.
     pub fn to_sample(&self) -> KeySample {
         KeySample {
-            columns: self.to_key(),
+            key: self.to_key(),
             bounds: (1..self.classes).map(class_bound).collect(),
+            heap: None,
         }
     }
 
@@ -94,8 +85,8 @@ mod tests {
     #[test]
     fn classes_travel_as_key_ranges() {
         let sample = hash().to_sample();
-        assert_eq!(RowHash::from_key(&sample.columns), Some(hash()));
-        assert_eq!(RowHash::from_key(&hash().columns), None);
+        assert_eq!(sample.key.row_hash(), Some(hash()));
+        assert_eq!(RangeKey::values(hash().columns).row_hash(), None);
         for class in 0..4 {
             for range in [RowHash::range(class), sample.bounds.range(class as usize)] {
                 assert_eq!(hash().classes_in(&range), class..class + 1);

@@ -6,6 +6,7 @@ pub mod access_control;
 pub mod access_limits;
 pub mod difference;
 pub mod history;
+mod inspection_findings;
 pub mod inventory;
 pub mod locale;
 pub mod log_gap;
@@ -23,11 +24,13 @@ pub mod table_index;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::inspection_findings::{CutoverKeys, InspectionFindings};
 pub use self::omission::Omission;
 pub use self::schema_object::{ObjectStage, SchemaObject};
 pub use self::stored_form::StoredForm;
 use crate::base::error_code::Failure;
 pub use crate::row::key_range::{KeyBound, KeyRange, KeySample};
+pub use crate::row::range_key::{RangeKey, RangeKind};
 
 /// A supported database engine. `Dialect` describes the behavior of each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -503,9 +506,10 @@ pub struct Catalog {
     pub there: Option<Box<ExistingObjects>>,
     /// Informational notes for the user, such as views and triggers that are not copied.
     pub notes: Vec<String>,
-    /// The server instances that answered. None outside a job, and from a version that did not record them.
+    /// The server instances that answered. None outside a job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub servers: Option<server_identity::JobServers>,
+    pub findings: InspectionFindings,
 }
 
 /// The tables and other objects that already exist on the target.

@@ -7,6 +7,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use super::cast::{self, Cast, CastClause};
+use super::group::GroupMember;
 use crate::base::glob_pattern::Pattern;
 use crate::row::conversion::Zone;
 use crate::schema::{CanonicalType, Column, StoredForm, TableSchema};
@@ -28,6 +29,10 @@ pub struct TableRule {
     pub columns: Vec<ColumnRule>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub computed: Vec<ComputedColumn>,
+    /// Set in the first rule of a split's or merge's member, which applies to all tables. Planning
+    /// derives each table's filter from the member's shard map.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shards: Option<Box<GroupMember>>,
 }
 
 impl TableRule {

@@ -6,6 +6,7 @@ use xxhash_rust::xxh3::xxh3_128;
 use crate::base::glob_pattern::Pattern;
 use crate::plan::TablePlan;
 use crate::plan::data_loss::ColumnVerdict;
+use crate::plan::loss_acceptance::Accepted;
 use crate::row::digest::Digest;
 use crate::schema::{Column, TableSchema};
 use crate::spec::job::JobSpec;
@@ -177,7 +178,10 @@ impl TablePlan {
 
 /// Returns whether the job exempts a generated column, given as `table.column` of the source.
 pub(super) fn accepts_generated_values(spec: &JobSpec, name: &str) -> bool {
-    let mut accepted = spec.accept.iter().filter_map(|it| it.generated_columns());
+    let mut accepted = spec
+        .accept
+        .iter()
+        .filter_map(|it| it.pattern_for(Accepted::GeneratedValues));
     accepted.any(|pattern| Pattern::stored(pattern).is_match(name))
 }
 

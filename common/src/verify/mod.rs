@@ -20,10 +20,12 @@ pub mod view_digest;
 
 use serde::{Deserialize, Serialize};
 
+use crate::assessment::constraint_findings::ViolatingRows;
 use crate::assessment::scan_result::ColumnProblems;
 use crate::base::id::{JobUid, TableNo};
 use crate::row::digest::Digest;
 use crate::schema::KeyRange;
+use crate::schema::RangeKey;
 
 /// The options of a verification job.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,8 +80,8 @@ pub struct TableRange {
     /// The full name of the source table. A name is used so that repair plans are human-readable.
     pub table: String,
     /// The source key columns of the ranges; empty for the whole table.
-    #[serde(default)]
-    pub columns: Vec<String>,
+    #[serde(default, rename = "columns")]
+    pub key: RangeKey,
     #[serde(default)]
     pub ranges: Vec<KeyRange>,
     /// The [`RowDifference::key_hash`] of each row to repair; empty for all differing rows in the
@@ -226,6 +228,9 @@ pub struct TableVerdict {
     /// In an assessment, the columns with values that do not fit.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub problems: Vec<ColumnProblems>,
+    /// In an assessment, the rows that violate the target's constraints.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub violations: Vec<ViolatingRows>,
 }
 
 /// A key range with differences. A repair plan consists of these.

@@ -8,7 +8,8 @@ use super::{SchemaDifference, VerifyOptions, schema_diff};
 use crate::base::error_code::{Code, Failure};
 use crate::base::glob_pattern::Pattern;
 use crate::base::limits::VERIFY_PARTS_MAX;
-use crate::plan::data_loss::{Loss, LossAcceptance};
+use crate::plan::data_loss::Loss;
+use crate::plan::loss_acceptance::LossAcceptance;
 use crate::plan::partitioner::TableSplit;
 use crate::plan::{self, Plan, TablePlan, mapping, naming};
 use crate::schema::inventory::HIDDEN_KIND;
@@ -136,10 +137,11 @@ fn applicable_acceptances(spec: &JobSpec, tables: &[&TableSchema]) -> Vec<LossAc
         names.extend(spec.rule_of(table).and_then(|rule| rule.rename.clone()));
     }
     let applies = |acceptance: &&LossAcceptance| {
-        acceptance.column.rsplit_once('.').is_none_or(|(table, _)| {
-            let pattern = Pattern::stored(table);
-            names.contains(table) || names.iter().any(|name| pattern.is_match(name))
-        })
+        !acceptance.is_conversion()
+            || acceptance.column.rsplit_once('.').is_none_or(|(table, _)| {
+                let pattern = Pattern::stored(table);
+                names.contains(table) || names.iter().any(|name| pattern.is_match(name))
+            })
     };
     spec.accept.iter().filter(applies).cloned().collect()
 }

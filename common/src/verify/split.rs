@@ -13,12 +13,12 @@ use super::planner::{has_same_order_by_definition, unchanged_column_index};
 use crate::engine::split_syntax::{ColumnHash, SplitSyntax};
 use crate::plan::data_loss::Loss;
 use crate::plan::{Plan, TablePlan};
-use crate::schema::{CanonicalType, CellForm, Column, KeyBound, KeyRange, KeySample};
+use crate::schema::{
+    CanonicalType, CellForm, Column, KeyBound, KeyRange, KeySample, RangeKey, RangeKind,
+};
 use crate::spec::job::{JobPurpose, JobSpec};
 use crate::throttle::MonitoredSide;
 
-/// The key of a read whose ranges each hold an SQL condition. No column can have this name.
-pub const CONDITION_KEY: &str = "\0condition";
 /// A prime, so that integers with a common step are spread evenly.
 const MODULUS: u32 = 251;
 /// The weight of each hashed column.
@@ -130,9 +130,13 @@ impl ComparisonSplitter<'_> {
 
     /// Reduces a sample of the source's key to the columns and bounds that apply to the target.
     /// Returns `None` if fewer than half of the bounds remain, as with one dominant tenant.
-    pub fn key_ranges(&self, mut sample: KeySample) -> Option<KeySample> {
-        let length = self.usable_prefix(&sample.columns);
-        sample.columns.truncate(length);
+    pub fn key_ranges(&self, sample: KeySample) -> Option<KeySample> {
+        if sample.key.kind != RangeKind::Values {
+            return None;
+        }
+        let mut columns = sample.key.columns;
+        let length = self.usable_prefix(&columns);
+        columns.truncate(length);
         let applies = |(name, literal): (&String, &String)| {
             let pair = ColumnPair::find(self.table, name);
             self.plan.source.engine == self.plan.target.engine
@@ -141,13 +145,11 @@ impl ComparisonSplitter<'_> {
         };
         let mut bounds: Vec<KeyBound> = { sample.bounds.iter() }
             .map(|bound| KeyBound(bound.0.into_iter().take(length).collect()))
-            .filter(|bound| sample.columns.iter().zip(&bound.0).all(applies))
+            .filter(|bound| columns.iter().zip(&bound.0).all(applies))
             .collect();
         bounds.dedup();
-        (length > 0 && bounds.len() * 2 > sample.bounds.len()).then(|| KeySample {
-            columns: sample.columns,
-            bounds: bounds.into_iter().collect(),
-        })
+        (length > 0 && bounds.len() * 2 > sample.bounds.len())
+            .then(|| KeySample::new(columns, bounds.into_iter().collect()))
     }
 
     /// Returns up to `parts` hash slices, or `None` if no column has the same hash on both sides.
@@ -163,10 +165,8 @@ impl ComparisonSplitter<'_> {
             .collect();
         let slices = parts.min(self.plan.strategy.comparison_slices);
         let bound = |slice: u32| KeyBound(vec![(MODULUS * slice / slices).to_string()]);
-        is_hash_split(self.table, &columns).then(|| KeySample {
-            columns,
-            bounds: (1..slices).map(bound).collect(),
-        })
+        is_hash_split(self.table, &columns)
+            .then(|| KeySample::new(columns, (1..slices).map(bound).collect()))
     }
 
     /// Returns the pair for a column that is equal in any two rows that the comparison matches.
@@ -321,7 +321,7 @@ pub fn is_hash_split(table: &TablePlan, columns: &[String]) -> bool {
     columns.first().is_some_and(is_hash)
 }
 
-/// Converts hash slices to ranges over [`CONDITION_KEY`] for one side. Returns `None` for key
+/// Converts hash slices to ranges of [`RangeKind::Conditions`] for one side. Returns `None` for key
 /// ranges, and for invalid slices, whose column names the server then rejects.
 pub fn slice_conditions(
     spec: &JobSpec,
@@ -360,7 +360,10 @@ pub fn slice_conditions(
 }
 
 /// Returns the SQL condition of a range from [`slice_conditions`], or `None` for a key range.
-pub fn slice_condition(key: &[String], range: &KeyRange) -> Option<String> {
-    let bound = range.from.as_ref().filter(|_| key == [CONDITION_KEY])?;
+pub fn slice_condition(key: &RangeKey, range: &KeyRange) -> Option<String> {
+    let bound = range
+        .from
+        .as_ref()
+        .filter(|_| key.kind == RangeKind::Conditions)?;
     bound.0.first().cloned()
 }

@@ -144,6 +144,16 @@ impl<T: Record> Record for Arc<T> {
     }
 }
 
+impl<T: Record> Record for Box<T> {
+    fn change_from(&self, old: &Self) -> Option<Change> {
+        T::change_from(self, old)
+    }
+
+    fn merge_change(&mut self, change: Change) -> Result<(), MergeError> {
+        T::merge_change(self, change)
+    }
+}
+
 impl<T: Record> Record for Option<T> {
     fn change_from(&self, old: &Self) -> Option<Change> {
         match (self, old) {
@@ -240,6 +250,8 @@ fn list_change(
 
 impl Record for bool {}
 impl Record for u32 {}
+impl Record for String {}
+impl<A, B> Record for (A, B) where Self: Serialize + DeserializeOwned + PartialEq + Clone {}
 
 #[cfg(test)]
 mod tests {

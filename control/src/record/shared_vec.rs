@@ -69,7 +69,12 @@ impl<T> SharedVec<T> {
 
     /// Returns the items that follow the leading ones for which `is_skipped` holds, by binary search.
     pub fn after(&self, is_skipped: impl Fn(&T) -> bool) -> impl DoubleEndedIterator<Item = &T> {
-        let (mut first, mut end) = (0, self.length);
+        self.range(self.partition_point(self.length, is_skipped)..self.length)
+    }
+
+    /// Counts the leading items for which `is_skipped` holds among the first `end`, by binary search.
+    pub fn partition_point(&self, mut end: usize, is_skipped: impl Fn(&T) -> bool) -> usize {
+        let mut first = 0;
         while first < end {
             let middle = first.midpoint(end);
             if is_skipped(&self[middle]) {
@@ -78,7 +83,7 @@ impl<T> SharedVec<T> {
                 end = middle;
             }
         }
-        self.range(first..self.length)
+        first
     }
 
     /// Removes up to `count` items from the front.

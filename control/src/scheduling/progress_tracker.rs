@@ -15,6 +15,7 @@ use super::step_progress::observe_steps;
 use crate::state::{Intent, Job, Phase, State, Task, TaskStage};
 use common::base::id::JobId;
 use common::base::limits::FOLLOW_IN_SYNC_MS;
+use common::cdc::CdcWarning;
 use common::protocol::lease::WorkUnit;
 use common::protocol::messages::UnitProgress;
 use common::protocol::task::TaskKind;
@@ -157,7 +158,7 @@ fn is_advancing(
         return false;
     };
     // A CDC task also retries by itself, and reports the error as its warning until it commits.
-    let is_retrying = after.warning.is_some() && after.warning != after.log.warning();
+    let is_retrying = matches!(after.warning, Some(CdcWarning::Retrying(_)));
     let has_read = before.read != after.read || before.position != after.position;
     after.applied.transactions > before.applied.transactions
         || after.awaited_ddl().is_some()

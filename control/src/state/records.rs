@@ -10,7 +10,9 @@ use common::access::AuditRecord;
 use common::base::id::{PartitionNo, TaskNo};
 use common::plan::pagination::CatalogPage;
 use common::plan::{Plan, TablePlan};
+use common::protocol::recovery_task::ResyncPart;
 use common::schema::WriteCounters;
+use common::schema::inventory::Item;
 use common::verify::{DifferingRange, TableVerdict};
 
 use super::copy::partition_state::PartitionSplit;
@@ -26,13 +28,14 @@ record_fields!(State {
 record_fields!(Job {
     whole: uid, spec, membership, declared_throttle, revision, phase, intent, ending,
         failure, failed_in, failed_on, unfinished, submitted_at, phase_since, ended_at, catalog,
-        mark, source_proof, snapshot, secured, followed, failover, changed_hosts, resync,
-        sync_queue, tables, alterations, rewrite, complete, apart, to_reload, not_reloaded,
-        reloads_failed, authority, cutover, stream, left, waits, closely, comparison_splits,
-        unconfirmed, replay_worker, changed, noted, servers, dropped_foreign_keys, late_items,
+        mark, source_proof, secured, followed, failover, changed_hosts,
+        sync_queue, alterations, complete, apart, to_reload, not_reloaded,
+        reloads_failed, authority, cutover, stream, left, waits, closely,
+        unconfirmed, replay_worker, changed, servers, dropped_foreign_keys,
         dropped, unmoved, throttled, notified, outage, redone, restored, cutover_evidence,
         abandoned_children;
-    nested: plan, early, totals, verdicts, nulls, differing, cuts, partitions, tasks;
+    nested: plan, early, totals, verdicts, nulls, differing, cuts, partitions, tasks, snapshot,
+        resync, tables, rewrite, comparison_splits, noted, late_items;
     derived: index;
 });
 
@@ -47,6 +50,8 @@ impl Record for CatalogPage {}
 impl Record for common::row::digest::Digest {}
 impl Record for DifferingRange {}
 impl Record for Event {}
+impl Record for Item {}
+impl Record for ResyncPart {}
 impl Record for Partition {}
 impl Record for PartitionSplit {}
 impl Record for RetiredJob {}
@@ -88,7 +93,7 @@ impl Job {
             return self.reindex();
         };
         for cut in &self.cuts[old.cuts.len()..] {
-            cut.apply(Arc::make_mut(&mut self.index.layout));
+            cut.apply(&mut self.index.layout);
         }
         for no in self.partitions.unshared(&old.partitions, 0) {
             let (new, old) = (&self.partitions[no], old.partitions.get(no));

@@ -180,10 +180,16 @@ pub fn follow_status(id: JobId, job: &Job, view: Option<&ClusterView>) -> Option
             .and_then(|seen| seen.caught_up_since)
             .filter(|_| is_comparable),
         completing: job.complete,
-        warning: progress.and_then(|p| p.warning.clone()),
+        warning: progress.and_then(|p| Some(p.warning.as_ref()?.to_string())),
         resync: job.resync_status().map(ResyncProgress::from),
         source_failovers: job.spec.source_failovers,
     })
+}
+
+/// Returns the DDL that the job's running CDC task waits for.
+pub(super) fn awaited_ddl(id: JobId, job: &Job, view: &ClusterView) -> Option<String> {
+    let progress = reported_cdc_progress(view, running_lease(id, job)?)?;
+    progress.awaited_ddl().map(str::to_owned)
 }
 
 /// Returns the job's unfinished CDC task.
@@ -247,7 +253,7 @@ pub(super) fn suspended_table_notes(job: &Job) -> Vec<String> {
         let Some(table) = plan.tables.get(no.0 as usize) else {
             continue;
         };
-        if entry.gone && job.is_replaced(*no) {
+        if entry.is_gone() && job.is_replaced(*no) {
             continue;
         }
         let table = table.source.full_name();

@@ -210,11 +210,7 @@ fn reverse_status(
     let reported = follow_status(stream, reverse, view).filter(|it| it.lag_bytes.is_some());
     let lag_ms = reported.as_ref().and_then(|it| it.lag_ms);
     let mut warnings = reverse_warnings(job, reverse, closed);
-    warnings.extend(reported.and_then(|follow| {
-        let is_behind = !follow.in_sync;
-        { follow.warning }
-            .filter(|it| is_behind || it.starts_with(common::cdc::awaited_ddl::PREFIX))
-    }));
+    warnings.extend(reported.and_then(|follow| follow.warning.filter(|_| !follow.in_sync)));
     if (warnings.is_empty() || reverse.intent == Intent::Pause) && !closed {
         warnings.extend(describe_interruption(state, (stream, reverse), view));
     }

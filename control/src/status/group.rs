@@ -32,9 +32,9 @@ pub fn group_status(state: &State, name: &str, view: &ClusterView) -> Option<Job
         queued: queue_status(state, primary, view),
         overcommitted: overcommit_status(state, primary),
         group: Some(name.to_owned()),
+        awaited_ddl: members.iter().find_map(|member| member.awaited_ddl.clone()),
         ..merge_statuses(name, &members)
     };
-    status.awaited_ddl = status.find_awaited_ddl();
     let inventory = |it: &JobStatus| {
         state
             .job(it.id)

@@ -4,7 +4,6 @@
 //! JSON format is stable within one [`API_VERSION`].
 
 mod admission;
-pub mod awaited_ddl;
 mod bottleneck;
 pub(crate) mod cdc;
 pub mod completion;

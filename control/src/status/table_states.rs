@@ -132,7 +132,9 @@ impl JobStatus {
             group: job.group().map(|group| group.name.clone()),
             retained_log_bytes: super::retained_log_bytes(state, view, id),
             overcommitted: overcommit_status(state, id),
-            awaited_ddl: self.find_awaited_ddl(),
+            awaited_ddl: std::iter::once((id, job))
+                .chain(state.stream_of(id))
+                .find_map(|(id, job)| super::cdc::awaited_ddl(id, job, view)),
             ..self
         }
     }

@@ -197,10 +197,10 @@ fn a_horizon_counts_only_after_a_matching_and_uninterrupted_read_back() {
         let mut run = Run::new(Some(CdcAvailability::Usable));
         run.until(Phase::Verifying, |lease, kind| {
             let result = match kind {
-                TaskKind::ProbeWrites { .. } => TaskResult::Batch(vec![
-                    TaskResult::Settled(WriteDetectionResult::Unknown),
-                    TaskResult::Noted(vec!["horizon".to_owned()]),
-                ]),
+                TaskKind::ProbeWrites { .. } => TaskResult::Probed(
+                    WriteDetectionResult::Unknown,
+                    Some(common::schema::WriteCounters("horizon".to_owned())),
+                ),
                 TaskKind::Verify { .. } if !is_equal => TaskResult::Digested(Default::default()),
                 _ => return None,
             };

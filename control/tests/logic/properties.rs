@@ -105,7 +105,7 @@ fn with_spec(model: ClusterModel, configure: fn(&mut JobSpec)) -> ClusterModel {
 fn configure_repair(spec: &mut JobSpec) {
     let range = |table: &str| TableRange {
         table: table.to_owned(),
-        columns: Vec::new(),
+        key: Default::default(),
         ranges: Vec::new(),
         keys: Vec::new(),
     };

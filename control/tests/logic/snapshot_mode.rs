@@ -8,7 +8,6 @@ use common::base::error_code::{Code, ErrorClass, Failure};
 use common::base::id::{PartitionNo, TableNo, WorkerId};
 use common::cdc::CdcAvailability;
 use common::plan::LoadSummary;
-use common::plan::page_ranges::HeapLayout;
 use common::protocol::lease::{Epoch, Lease, WorkUnit};
 use common::protocol::messages::WorkOrder;
 use common::protocol::snapshot_task::{
@@ -16,6 +15,7 @@ use common::protocol::snapshot_task::{
 };
 use common::protocol::task::{ResolveUnit, TaskKind, TaskResult};
 use common::row::digest::Digest;
+use common::row::key_range::HeapLayout;
 use common::schema::WriteCounters;
 use control::scheduling::directives::worker_directives;
 use control::state::{Command, CopyConsistency, Intent, Job, PartitionStage, Phase};
@@ -246,14 +246,10 @@ impl SnapshotWorld {
             let decided = unit.decided.filter(|_| self.model.durable);
             self.resolve(unit.partition, decided);
         }
-        let outcomes = units.iter().map(|unit| {
-            let committed = u32::from(self.target.contains_key(&unit.partition));
-            TaskResult::Resolved {
-                committed,
-                rolled_back: 1 - committed,
-            }
-        });
-        TaskResult::Batch(outcomes.collect())
+        let outcomes = units
+            .iter()
+            .map(|unit| self.target.contains_key(&unit.partition));
+        TaskResult::Committed(outcomes.collect())
     }
 
     fn run_task(&mut self, worker: WorkerId, task: &TaskKind) -> TaskResult {
@@ -321,11 +317,14 @@ impl SnapshotWorld {
 
     fn open_snapshot(&mut self, worker: WorkerId, point: usize) -> SnapshotResult {
         self.snapshots.insert(worker, point);
-        SnapshotResult::Opened(OpenedSnapshot {
-            sessions: 1,
-            export: self.exports.then(|| point.to_string()),
-            mark: Some(WriteCounters(point.to_string())),
-        })
+        SnapshotResult::Opened(
+            OpenedSnapshot {
+                sessions: 1,
+                export: self.exports.then(|| point.to_string()),
+                mark: Some(WriteCounters(point.to_string())),
+            },
+            None,
+        )
     }
 
     /// Runs the job until a matching task is assigned, and fails that task permanently.
@@ -455,7 +454,7 @@ fn a_finished_page_range_table_is_kept_when_a_failed_rewrite_is_resumed() {
             file: None,
             is_scattered: false,
         };
-        heap.attach_to(&mut table.key);
+        table.key.heap = Some(heap);
     }
     let result = TaskResult::Inspected(Box::new(catalog));
     world

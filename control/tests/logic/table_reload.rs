@@ -151,11 +151,7 @@ impl ReloadCluster {
                 }))
             }
             Some((_, SyncStep::Hold)) => TaskResult::Followed(Box::default()),
-            Some((_, SyncStep::Prepare)) => TaskResult::SecuredLate {
-                secured: cluster_model::start_position(),
-                mark: None,
-                outdated: BTreeSet::new(),
-            },
+            Some((_, SyncStep::Prepare)) => TaskResult::Prepared(BTreeSet::new()),
             _ => TaskResult::Done,
         }
     }
@@ -200,10 +196,7 @@ impl ReloadCluster {
     /// Makes the CDC task report that `users` was altered and is suspended.
     fn suspend_users_table(&mut self, why: &str) {
         self.finish_cdc_task(|checkpoint| {
-            let suspension = TableSuspension {
-                why: why.to_owned(),
-                gone: false,
-            };
+            let suspension = TableSuspension::altered(why.to_owned(), false);
             checkpoint.apart.aside.insert(TableNo(1), suspension);
         });
     }
@@ -441,7 +434,7 @@ fn table_dropped_before_its_reload_is_left_unchanged() {
     cluster.complete(TABLES_MISSING);
     assert_eq!(cluster.phase(JOB), Phase::Completed);
     let job = cluster.model.state.job(JOB).expect("the job exists");
-    assert!(job.apart.aside[&TableNo(1)].gone);
+    assert!(job.apart.aside[&TableNo(1)].is_gone());
 }
 
 /// The job passes through every phase even though none has any work.
@@ -450,10 +443,7 @@ fn job_completes_after_all_source_tables_are_dropped() {
     let mut cluster = ReloadCluster::following(DriftMode::Apply);
     cluster.finish_cdc_task(|checkpoint| {
         for table in [TableNo(0), TableNo(1)] {
-            let suspension = TableSuspension {
-                why: "DROP TABLE".to_owned(),
-                gone: true,
-            };
+            let suspension = TableSuspension::altered("DROP TABLE".to_owned(), true);
             checkpoint.apart.aside.insert(table, suspension);
         }
     });
@@ -621,7 +611,7 @@ fn a_failed_job_never_widens_a_partial_repair() {
         request.only.extend_from_slice(only);
         request.ranges.push(TableRange {
             table: table.to_owned(),
-            columns: Vec::new(),
+            key: Default::default(),
             ranges: Vec::new(),
             keys: Vec::new(),
         });

@@ -42,10 +42,7 @@ pub fn catalog(dialect: TargetDialect, log: &SourceLog) -> Catalog {
     let bounds = (1..12)
         .map(|bound: u32| KeyBound(vec![(bound * 10).to_string()]))
         .collect();
-    let large = KeySample {
-        columns: vec!["id".to_owned()],
-        bounds,
-    };
+    let large = KeySample::new(vec!["id".to_owned()], bounds);
     let mut tables = vec![
         InspectedTable {
             schema: indexed(table_schema("orders", 1, 160 << 20)),

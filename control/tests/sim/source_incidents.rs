@@ -157,7 +157,7 @@ impl Simulation {
         };
         let range = TableRange {
             table: if is_keyless { "users" } else { "orders" }.to_owned(),
-            columns: vec!["id".to_owned()],
+            key: common::schema::RangeKey::values(vec!["id".to_owned()]),
             ranges: vec![keys.clone()],
             keys: Vec::new(),
         };

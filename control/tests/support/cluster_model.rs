@@ -253,7 +253,7 @@ impl ClusterModel {
                 TaskResult::Settled(WriteDetectionResult::Unknown)
             }
             TaskKind::Secure => {
-                TaskResult::SecuredAt(start_position(), Some(WriteCounters("2".to_owned())))
+                TaskResult::secured(start_position(), Some(WriteCounters("2".to_owned())))
             }
             TaskKind::Follow { apart, .. } => {
                 let mut progress = self.checkpoint();
@@ -349,10 +349,7 @@ pub fn catalog(durable: bool) -> Catalog {
     let tables = vec![
         table(
             "orders",
-            KeySample {
-                columns: vec!["id".to_owned()],
-                bounds: bounds.into_iter().collect(),
-            },
+            KeySample::new(vec!["id".to_owned()], bounds.into_iter().collect()),
             200 << 20,
         ),
         table("users", KeySample::default(), 1 << 10),

@@ -63,6 +63,7 @@ pub fn catalog(
         there: None,
         notes: Vec::new(),
         servers: None,
+        findings: Default::default(),
     }
 }
 

@@ -45,7 +45,7 @@ pub fn admit_spec(json: &[u8]) -> Result<Box<JobSpec>, Status> {
             lines.collect::<Vec<_>>().join("; "),
         ));
     }
-    for rule in spec.rules.iter().filter(|rule| !rule.is_shard_rule()) {
+    for rule in &spec.rules {
         let computed = rule.computed.iter().map(|column| &column.expression);
         for text in rule.filter.iter().chain(computed) {
             expression::check_bounds(text).map_err(|what| {

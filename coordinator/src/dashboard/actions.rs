@@ -307,7 +307,7 @@ impl Dashboard {
     async fn sync_table(&self, caller: &Caller, job: &str, table: &str) -> Result<(), Status> {
         let whole = TableRange {
             table: table.to_owned(),
-            columns: Vec::new(),
+            key: Default::default(),
             ranges: Vec::new(),
             keys: Vec::new(),
         };

@@ -250,7 +250,7 @@ impl LeaderLoop {
             .propose(commands, self.shared.clock.now());
         let answers = match self.with_lease_timeout(proposal).await {
             Ok(answers) => answers,
-            Err(ProposeError::Refused(what)) => {
+            Err(ProposeError::Refused(what) | ProposeError::Internal(what)) => {
                 tracing::error!(what, "the leader's commands could not be applied");
                 return TickOutcome::Refused;
             }

@@ -20,6 +20,9 @@ pub enum ProposeError {
     /// The request was rejected. Nothing was changed unless the message says otherwise.
     #[error("{0}")]
     Refused(String),
+    /// The change panicked, and had no effect.
+    #[error("the change failed with an internal error: {0}")]
+    Internal(String),
 }
 
 fn leader_hint(leader: &Option<Peer>) -> String {

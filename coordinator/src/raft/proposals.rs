@@ -60,9 +60,9 @@ impl Consensus {
                     (Arc::new(draft.prepare(index)), result, change)
                 })
             });
-            let prepared = prepare.await.map_err(|error| {
-                ProposeError::Refused(format!("the change failed with an internal error: {error}"))
-            })?;
+            let prepared = prepare
+                .await
+                .map_err(|error| ProposeError::Internal(error.to_string()))?;
             let (prepared, result, unused) =
                 prepared.map_err(|error| ProposeError::Stopped(error.to_string()))?;
             if self.append(&prepared).await? {

@@ -152,12 +152,12 @@ pub fn catalog(buckets: u32) -> Catalog {
                 u64::from(buckets) * common::base::limits::PARTITION_BYTES,
             )
         },
-        key: KeySample {
-            columns: vec!["id".to_owned()],
-            bounds: (1..buckets)
+        key: KeySample::new(
+            vec!["id".to_owned()],
+            (1..buckets)
                 .map(|n| KeyBound(vec![(n * 10).to_string()]))
                 .collect(),
-        },
+        ),
     };
     let tables = vec![table("orders", buckets), table("users", 1)];
     fixtures::catalog(facts.clone(), facts, tables)

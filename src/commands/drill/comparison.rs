@@ -137,7 +137,7 @@ async fn scan_source(
     table: &TablePlan,
     visit: impl FnMut(u64),
 ) -> connector_base::Result<Fingerprint> {
-    let request = ReadRequest::source(table, Vec::new(), Vec::new());
+    let request = ReadRequest::whole_source(table);
     let transform = Transform::compile(table, &BTreeMap::new()).map_err(Error::refused)?;
     scan(source, table, request, transform, visit).await
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use common::base::error_code::Failure;
 use common::cdc::FollowMode;
 use common::cutover::reverse_replication_plan;
-use common::plan::data_loss::LossAcceptance;
+use common::plan::loss_acceptance::LossAcceptance;
 use common::plan::preflight_result::Check;
 use common::plan::{Plan, TablePlan, build_plan};
 use common::schema::inventory::Inventory;
@@ -50,9 +50,7 @@ impl PlanReport {
         catalog.servers.get_or_insert_default();
         let mut left = catalog.notes.clone();
         left.retain(|note| !target_notes.contains(note));
-        let mut inspected = Inventory::default();
-        inspected.take_from(&mut catalog.objects.clone());
-        inspected.render_notes(&mut left);
+        catalog.findings.inventory.render_notes(&mut left);
         let names: Vec<String> = { catalog.tables.iter() }
             .map(|table| table.schema.full_name())
             .collect();
@@ -136,7 +134,7 @@ fn find_unused_accepts(plan: Option<&Plan>, spec: &JobSpec) -> Vec<String> {
     };
     let inventory = plan.inventory();
     let is_needed = |accepted: &&LossAcceptance| {
-        if accepted.omission().is_some() {
+        if accepted.is_omission() {
             return inventory.omitted().any(|item| accepted.covers_item(item));
         }
         plan.tables.iter().any(|table| {
@@ -148,14 +146,16 @@ fn find_unused_accepts(plan: Option<&Plan>, spec: &JobSpec) -> Vec<String> {
             })
         })
     };
-    let idle = spec.accept.iter().filter(|it| {
-        it.generated_columns()
-            .or(it.reverse_rounded_columns())
-            .is_none()
-            && !is_needed(it)
-    });
+    let idle = spec
+        .accept
+        .iter()
+        .filter(|it| (it.is_conversion() || it.is_omission()) && !is_needed(it));
     idle.map(|accepted| {
-        let noun = accepted.omission().map_or("column", |_| "item");
+        let noun = if accepted.is_omission() {
+            "item"
+        } else {
+            "column"
+        };
         format!("{accepted} is accepted, but no {noun} in the plan needs it")
     })
     .collect()
@@ -205,6 +205,7 @@ fn plan_valid_tables(mut catalog: Catalog, spec: &JobSpec, slots: u32) -> Option
         let single = Catalog {
             tables: vec![table.clone()],
             objects: Vec::new(),
+            findings: Default::default(),
             ..catalog.clone()
         };
         build_plan(single, &ruled(std::slice::from_ref(table)), SEED, slots).is_ok()

@@ -314,7 +314,7 @@ mod tests {
         let range = DifferingRangeStatus {
             range: TableRange {
                 table: "orders".into(),
-                columns: vec!["id".into()],
+                key: common::schema::RangeKey::values(vec!["id".into()]),
                 ranges: Vec::new(),
                 keys: Vec::new(),
             },

@@ -1,12 +1,12 @@
 //! Moves the fields that format 1 kept in separate extension structs into the structs that they extended.
 
-use crate::document::{Document, Edit};
+use common::stored::document::{Document, Edit};
 
 pub(super) fn migrate(state: &mut Document) {
     if let Some(extension) = state.take_field("credentials_extension") {
         add_fields(state, "credentials", extension);
     }
-    for job in state.field("jobs").map(Edit::items).unwrap_or_default() {
+    for job in state.list("jobs") {
         let Some(mut extension) = job.take_field("extension") else {
             continue;
         };

@@ -6,7 +6,7 @@
 
 use rmpv::Value;
 
-use crate::document::{Document, Edit};
+use common::stored::document::{Document, Edit};
 
 /// The limits that decide in format 2 whether a table's tasks wait for the end of the copy.
 const SMALL_TABLE_BYTES: u64 = 4 << 20;
@@ -28,7 +28,6 @@ pub(super) fn migrate_job(job: &mut Document) {
         skip_early_work(job);
     }
     if !syncs_tables {
-        name_seal_step(job);
         restart_repair(job);
     }
     if let Some(attempt) = job.field("cutover") {
@@ -77,17 +76,6 @@ fn skip_early_work(job: &mut Document) {
     });
 }
 
-/// A `Seal` task had only one meaning, which snapshots of `354db363` do not record.
-fn name_seal_step(job: &mut Document) {
-    let is_seal = |task: &Value| !task["kind"]["resync"]["seal"].is_nil();
-    let seal = list(&job["tasks"]).iter().rposition(is_seal);
-    if let (Some(no), Some(resync)) = (seal, job.field("resync"))
-        && resync.field("step_task").is_none()
-    {
-        resync.set_field("step_task", Value::Array(vec![no.into(), "seal".into()]));
-    }
-}
-
 /// The range tasks of a repair job wrote the rows. A table sync does that now, and they compare
 /// afterward. The ranges that are repaired keep their results.
 fn restart_repair(job: &mut Document) {
@@ -124,7 +112,6 @@ fn add_switch_progress(attempt: &mut Document) {
         switch.set_field("without_reverse", false.into());
         switch.set_field("mirrored", false.into());
         switch.set_field("blocked_ms", 0.into());
-        switch.set_field("unrelated_tables", Value::Array(Vec::new()));
         switch.set_field("is_armed", is_armed.into());
         attempt.set_field("switch", switch);
     }
@@ -142,7 +129,7 @@ fn is_open(task: &Value) -> bool {
 }
 
 fn drop_tasks(job: &mut Document, is_dropped: impl Fn(&Value) -> bool) {
-    for task in job.field("tasks").map(Edit::items).unwrap_or_default() {
+    for task in job.list("tasks") {
         if is_dropped(task) {
             task.set_field("stage", "Dropped".into());
         }

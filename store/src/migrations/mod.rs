@@ -4,20 +4,25 @@
 //! their own readers, so a migration need not give the same result in every release.
 
 mod format1_extensions;
+mod format1_job_values;
 mod format1_scheduling;
 mod from_format1;
 
 use control::state::State;
 
-use crate::document::{self, Document};
+use crate::document;
 use crate::{FORMAT, StoreError};
+use common::stored::document::Document;
 
-/// The step at position n converts format n + 1 to the next format.
+/// The step at position n converts format n + 1 to the next format. The values that other stored
+/// documents embed too have their steps in [`common::stored`].
 const STEPS: [fn(&mut Document); FORMAT as usize - 1] = [from_format1::migrate];
 
 pub(crate) fn migrate(format: u32, mut stored: Document) -> Result<State, StoreError> {
-    for (_, step) in (1..).zip(STEPS).filter(|(from, _)| *from >= format) {
-        step(&mut stored);
+    let steps = (1..).zip(STEPS.into_iter().zip(common::stored::STEPS));
+    for (_, (of_state, of_values)) in steps.filter(|(from, _)| *from >= format) {
+        of_state(&mut stored);
+        of_values(&mut stored);
     }
     let encoded = document::encode(&stored);
     drop(stored);

@@ -12,12 +12,13 @@ mod worker_model;
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use common::stored::document::Edit;
 use control::state::{Job, Phase, State};
 use format1::{Proposal, Replay};
 use rmpv::Value;
 use serde::{Deserialize, Serialize};
 use store::Replica;
-use store::document::{self, Edit};
+use store::document;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use self::worker_model::run_to_end;

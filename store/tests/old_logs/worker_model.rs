@@ -276,11 +276,7 @@ fn sync_result(job: &Job, lease: Lease, task: &ResyncTask) -> TaskResult {
     assert_eq!(lease.unit, WorkUnit::Task(no));
     match step {
         SyncStep::Hold => TaskResult::Followed(checkpoint_for_sync(job)),
-        SyncStep::Prepare => TaskResult::SecuredLate {
-            secured: cluster_model::start_position(),
-            mark: None,
-            outdated: BTreeSet::new(),
-        },
+        SyncStep::Prepare => TaskResult::Prepared(BTreeSet::new()),
         _ => TaskResult::Done,
     }
 }
@@ -288,11 +284,14 @@ fn sync_result(job: &Job, lease: Lease, task: &ResyncTask) -> TaskResult {
 fn snapshot_result(job: &Job, task: &SnapshotTask) -> TaskResult {
     TaskResult::Snapshot(match task {
         SnapshotTask::Take(_) | SnapshotTask::Import(_) | SnapshotTask::Hold(_) => {
-            SnapshotResult::Opened(OpenedSnapshot {
-                sessions: 4,
-                export: Some("exported".to_owned()),
-                mark: None,
-            })
+            SnapshotResult::Opened(
+                OpenedSnapshot {
+                    sessions: 4,
+                    export: Some("exported".to_owned()),
+                    mark: None,
+                },
+                None,
+            )
         }
         SnapshotTask::Count { .. } => SnapshotResult::Counted(SnapshotRowCounts {
             tables: Vec::from_iter(job.totals.iter().map(|totals| TableCount {

@@ -2,7 +2,7 @@
 //! It only warns, so that an account with nothing but `SELECT` can still copy what it sees.
 
 use common::plan::preflight_result::{Check, CheckScope, visibility_note};
-use common::schema::inventory::{Consequence, HIDDEN_KIND, Inventory, Item, Reason};
+use common::schema::inventory::{Consequence, HIDDEN_KIND, Item, Reason};
 use common::schema::{Catalog, TableSchema};
 use common::spec::job::JobSpec;
 use connector_base::shared::preflight::check_result_builders::{check_not_run, with_fixes};
@@ -31,21 +31,22 @@ pub async fn check(
 
 /// Adds what `checks` found to be hidden to the inventory of `catalog`.
 pub fn record(checks: &[Check], catalog: &mut Catalog) {
-    let mut inventory = Inventory::default();
-    inventory.extend(
-        checks
-            .iter()
-            .filter(|it| it.name == NAME)
-            .filter_map(|check| {
-                let name = format!("of the {}", check.end.word());
-                let item = Item::omitted(
-                    HIDDEN_KIND,
-                    &name,
-                    Reason::MissingPrivilege,
-                    Consequence::Unknown,
-                );
-                visibility_note(check).map(|note| item.with_note(note))
-            }),
-    );
-    inventory.record(catalog);
+    catalog
+        .findings
+        .inventory
+        .extend(
+            checks
+                .iter()
+                .filter(|it| it.name == NAME)
+                .filter_map(|check| {
+                    let name = format!("of the {}", check.end.word());
+                    let item = Item::omitted(
+                        HIDDEN_KIND,
+                        &name,
+                        Reason::MissingPrivilege,
+                        Consequence::Unknown,
+                    );
+                    visibility_note(check).map(|note| item.with_note(note))
+                }),
+        );
 }

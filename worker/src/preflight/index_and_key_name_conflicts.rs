@@ -163,5 +163,6 @@ fn build_catalog(tables: &[TableSchema], (from, to): (&EndpointFacts, &EndpointF
         there: None,
         notes: Vec::new(),
         servers: None,
+        findings: Default::default(),
     }
 }

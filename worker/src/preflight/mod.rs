@@ -220,7 +220,7 @@ pub(crate) async fn check_catalog(
     }
     let changes_engine = spec.source.engine() != spec.target.engine();
     if spec.loads_live_database()
-        && (!spec.sequence_ties().is_empty() || (changes_engine && !spec.makes_tables()))
+        && (!spec.sequences.is_empty() || (changes_engine && !spec.makes_tables()))
         && let Some(plan) = planned.plan()
     {
         ties = Box::pin(check_ties((source, target), &plan, spec, Side::Target)).await;

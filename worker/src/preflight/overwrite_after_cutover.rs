@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 
 use common::base::error_code::Code;
+use common::base::id::JobUid;
 use common::plan::naming;
 use common::plan::preflight_result::{Check, CheckScope};
 use common::schema::{EndpointFacts, TableRef, TableSchema};
@@ -70,27 +71,33 @@ pub async fn check(
         )
     };
     let names: Vec<_> = tables.iter().map(names).collect();
-    Box::pin(find_cutover(source, target, spec, &names))
+    Box::pin(find_cutover(source, target, spec, None, &names))
         .await
         .unwrap_or_else(|error| Some(super::check_from_error(NAME, CheckScope::Target, &error)))
 }
 
-/// Looks in both databases for a cutover that involved `tables`.
+/// Looks in both databases for a cutover that involved `tables`, except one of the job `own`.
 pub async fn find_cutover(
     source: &dyn Connector,
     target: &dyn Connector,
     spec: &JobSpec,
+    own: Option<&JobUid>,
     tables: &[(TableRef, TableRef)],
 ) -> Result<Option<Check>> {
     if spec.overwrite_active_target || spec.target.is_archive() {
         return Ok(None);
     }
-    let at_target = target.guardable()?.covering_gates(Role::Target).await?;
-    let at_source = if spec.source.is_archive() {
+    let mut at_target = target.guardable()?.covering_gates(Role::Target).await?;
+    let mut at_source = if spec.source.is_archive() {
         WriteBlockListing::Known(Vec::new())
     } else {
         source.guardable()?.covering_gates(Role::Source).await?
     };
+    for listing in [&mut at_source, &mut at_target] {
+        if let WriteBlockListing::Known(blocks) = listing {
+            blocks.retain(|block| own.is_none_or(|job| job.0 != block.job));
+        }
+    }
     let has_none = |gates: &WriteBlockListing| matches!(gates, WriteBlockListing::Known(gates) if gates.is_empty());
     if has_none(&at_source) && has_none(&at_target) {
         return Ok(None);

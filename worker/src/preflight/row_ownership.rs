@@ -7,7 +7,7 @@ use common::base::error_code::{Code, ErrorClass};
 use common::cdc::FollowMode;
 use common::plan::Plan;
 use common::plan::preflight_result::{Check, CheckScope};
-use common::plan::scope::{RowScope, record_claim};
+use common::plan::scope::RowScope;
 use common::spec::job::JobSpec;
 use connector_base::shared::preflight::check_result_builders::{check_not_run, format_name_list};
 use connector_base::{Connector, Result, TargetTableState};
@@ -89,7 +89,11 @@ async fn claim_rows(
         let reason = match plan.scope(spec, table).target_bound {
             None if !table.has_filter() => {
                 if state != TargetTableState::HoldsRows {
-                    record_claim(planned.catalog_mut(), name.clone());
+                    planned
+                        .catalog_mut()
+                        .findings
+                        .claimed_tables
+                        .insert(name.clone());
                     // The unfiltered tables of shards are reference tables, which have no other writer.
                     if spec.is_sharded() && !spec.auto_resync {
                         continue;
@@ -106,7 +110,7 @@ async fn claim_rows(
                 if !assume_rows_if_unreadable(
                     has_target_rows(target, table, Some(own.sql(None))).await,
                 )? {
-                    record_claim(planned.catalog_mut(), name);
+                    planned.catalog_mut().findings.claimed_tables.insert(name);
                     continue;
                 }
                 contested.push(name.clone());

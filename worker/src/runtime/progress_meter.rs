@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use common::cdc::CdcWarning;
 use common::cdc::FollowProgress;
 use common::cdc::table_counts::TableCounts;
 use common::protocol::lease::Lease;
@@ -180,8 +181,9 @@ impl ProgressMeter {
         let lag = following.lag.lag_ms(now_ms());
         progress.lag_unknown = lag.is_none();
         progress.lag_ms = lag.unwrap_or(0);
-        let warning = progress.warning.take();
-        progress.warning = warning.or_else(|| progress.log.warning());
+        if progress.log.is_headroom_low() {
+            progress.warning.get_or_insert(CdcWarning::LowHeadroom);
+        }
         Some(progress)
     }
 }

@@ -11,7 +11,8 @@ use crate::cutover::reverse_replication_plan::{
     failback_obstacles, predict_reverse_check, rounded_in_reverse,
 };
 use crate::plan::Plan;
-use crate::plan::data_loss::{LossAcceptance, OMISSION_CODES};
+use crate::plan::loss_acceptance::Accepted;
+use crate::plan::loss_acceptance::LossAcceptance;
 use crate::plan::objects::port_objects;
 use crate::plan::preflight_result::CheckOutcome;
 use crate::schema::inventory::{Consequence, Disposition, Item, REVIEW_ADVICE, Reason};
@@ -178,7 +179,8 @@ pub fn unaccepted_omissions(spec: &JobSpec, plan: &Plan) -> Vec<Decision> {
     if inventory.require_acceptance(spec).is_ok() {
         return Vec::new();
     }
-    let decide = |(code, consequence): (&'static str, Consequence)| {
+    let decide = |consequence: Consequence| {
+        let code = Accepted::for_omission(consequence)?.code();
         let open = Vec::from_iter(inventory.omitted().filter(|item| {
             item.consequence() == Some(consequence)
                 && !spec.accept.iter().any(|it| it.covers_item(item))
@@ -192,5 +194,8 @@ pub fn unaccepted_omissions(spec: &JobSpec, plan: &Plan) -> Vec<Decision> {
         decision.severity = Severity::Blocking;
         Some(decision.with_choice(settings.collect(), consequence.describe()))
     };
-    OMISSION_CODES.into_iter().filter_map(decide).collect()
+    [Consequence::Rows, Consequence::Protection]
+        .into_iter()
+        .filter_map(decide)
+        .collect()
 }

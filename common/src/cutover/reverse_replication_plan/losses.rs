@@ -6,7 +6,8 @@ use super::{
 };
 use crate::base::error_code::{Code, Failure};
 use crate::base::glob_pattern::escape;
-use crate::plan::data_loss::{ColumnVerdict, Loss, LossAcceptance};
+use crate::plan::data_loss::{ColumnVerdict, Loss};
+use crate::plan::loss_acceptance::{Accepted, LossAcceptance};
 use crate::plan::preflight_result::{Check, CheckScope};
 use crate::plan::{Plan, TablePlan, naming};
 use crate::schema::{CanonicalType, Column, StoredForm};
@@ -26,7 +27,7 @@ const RARE_LOSSES: [Loss; 7] = [
 impl JobSpec {
     /// Returns whether the job replicates to, or verifies, a former source whose values it may round.
     pub fn rounds_in_reverse(&self) -> bool {
-        self.accept.iter().any(LossAcceptance::is_reverse_marker)
+        self.accept.contains(&LossAcceptance::reverse_marker())
     }
 }
 
@@ -45,22 +46,19 @@ pub(super) fn reverse_acceptances(
     tables: &[&TablePlan],
 ) -> Vec<LossAcceptance> {
     let is_carried = |it: &LossAcceptance| it.loss == Loss::NumberRange && !it.is_implied();
-    let carried =
-        Vec::from_iter(
-            spec.accept
-                .iter()
-                .filter_map(|it| match it.reverse_rounded_columns() {
-                    Some(pattern) => Some(LossAcceptance {
-                        loss: Loss::NumberRange,
-                        column: pattern.to_owned(),
-                    }),
-                    None => is_carried(it).then(|| it.clone()),
-                }),
-        );
+    let carried = Vec::from_iter(spec.accept.iter().filter_map(|it| {
+        match it.pattern_for(Accepted::ReverseRounding) {
+            Some(pattern) => Some(LossAcceptance::conversion(
+                Loss::NumberRange,
+                pattern.to_owned(),
+            )),
+            None => is_carried(it).then(|| it.clone()),
+        }
+    }));
     let generated = spec
         .accept
         .iter()
-        .filter(|it| it.generated_columns().is_some());
+        .filter(|it| it.loss == Accepted::GeneratedValues);
     let mut accepted = Vec::from_iter(generated.cloned());
     accepted.extend((!carried.is_empty()).then(LossAcceptance::reverse_marker));
     let default = naming::default_schema(&spec.source);
@@ -71,12 +69,12 @@ pub(super) fn reverse_acceptances(
         let qualified = schema.map(|schema| format!("{schema}.{}", source.name));
         for (name, target) in column_pairs(table) {
             for acceptance in &named {
-                let (loss, mut names) = (acceptance.loss, qualified.iter().chain([&source.name]));
+                let (loss, mut names) = (Loss::NumberRange, qualified.iter().chain([&source.name]));
                 if names.any(|it| acceptance.covers(loss, it, name))
                     && !acceptance.covers(loss, &stored, &target.name)
                 {
                     let column = escape(&format!("{stored}.{}", target.name));
-                    accepted.push(LossAcceptance { loss, column });
+                    accepted.push(LossAcceptance::conversion(loss, column));
                 }
             }
         }

@@ -12,7 +12,8 @@ use super::{CutoverOptions, ReverseReplication, Side};
 use crate::base::error_code::{Code, Failure};
 use crate::base::id::{JobId, TableNo};
 use crate::engine::type_name_parser;
-use crate::plan::data_loss::{Fidelity, Loss, LossAcceptance};
+use crate::plan::data_loss::{Fidelity, Loss};
+use crate::plan::loss_acceptance::LossAcceptance;
 use crate::plan::mapping::{find_source_cast, flavors_differ, needs_time_zone};
 use crate::plan::preflight_result::{Check, CheckOutcome, CheckScope};
 use crate::plan::{self, Plan, TablePlan, naming};
@@ -338,6 +339,7 @@ fn confine_casts(stream: &mut JobSpec, tables: &[&TablePlan]) {
         }
     }
     stream.casts.clear();
+    stream.sequences.clear();
 }
 
 fn invert_spec(stream: &mut JobSpec, plan: &Plan, tables: &[&TablePlan]) {
@@ -346,6 +348,7 @@ fn invert_spec(stream: &mut JobSpec, plan: &Plan, tables: &[&TablePlan]) {
     stream.exchange_ends();
     // Casts apply only to the forward direction; the source keeps its own types.
     stream.casts.clear();
+    stream.sequences.clear();
     stream.source_encoding = None;
     let names = tables
         .iter()
@@ -558,6 +561,7 @@ fn predict_reverse_plan(spec: &JobSpec, plan: &Plan) -> Result<Plan, Failure> {
         })),
         notes: Vec::new(),
         servers: None,
+        findings: Default::default(),
     };
     plan::build_plan(catalog, &stream, 0, 1)
 }

@@ -104,6 +104,7 @@ fn plan_with_columns(spec: &JobSpec, more: Vec<Column>) -> Plan {
         there: None,
         notes: Vec::new(),
         servers: None,
+        findings: Default::default(),
     };
     plan::build_plan(catalog, spec, 0, 1).expect("planning succeeds")
 }

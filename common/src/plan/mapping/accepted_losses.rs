@@ -2,7 +2,8 @@
 //! nothing.
 
 use crate::base::glob_pattern::Pattern;
-use crate::plan::data_loss::{Loss, LossAcceptance};
+use crate::plan::data_loss::Loss;
+use crate::plan::loss_acceptance::{Accepted, LossAcceptance};
 use crate::spec::job::JobSpec;
 
 /// The job's accepted losses, with a record of what each has matched so far.
@@ -41,7 +42,7 @@ impl<'a> AcceptanceMatcher<'a> {
             }
             entry.matched_column = true;
             for (loss, accepted) in losses.iter().zip(&mut accepted) {
-                if *loss == entry.acceptance.loss {
+                if entry.acceptance.loss == *loss {
                     entry.matched_loss = true;
                     *accepted = true;
                 }
@@ -72,7 +73,13 @@ impl<'a> AcceptanceMatcher<'a> {
     pub fn unused(&self) -> Vec<String> {
         let named = self.0.iter().filter(|entry| entry.acceptance.column != "*");
         let describe = |entry: &AcceptanceEntry<'_>| {
-            let LossAcceptance { loss, column } = entry.acceptance;
+            let LossAcceptance {
+                loss: Accepted::Conversion(loss),
+                column,
+            } = entry.acceptance
+            else {
+                return None;
+            };
             match (entry.matched_column, entry.matched_loss) {
                 (_, true) => None,
                 // A cast that needed acceptance in an earlier version may now be known to be

@@ -92,7 +92,7 @@ impl TablePair<'_> {
                 generated: false,
                 unlike: is_known_to_differ(spec, origin, &source.name),
                 encoding: encoding.map(Box::new),
-                conversion: assessed.conversion.map(Converter::pack),
+                conversion: assessed.conversion.map(Box::new),
             });
         }
         verdicts

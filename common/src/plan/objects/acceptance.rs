@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::base::error_code::{Code, Failure};
 use crate::base::glob_pattern::{Pattern, escape};
 use crate::base::shell_quoting::shell_word;
-use crate::plan::data_loss::{LossAcceptance, OMISSION_CODES};
+use crate::plan::loss_acceptance::{Accepted, LossAcceptance};
 use crate::plan::preflight_result::{Check, CheckScope};
 use crate::schema::inventory::{Consequence, Disposition, Inventory, Item, REVIEW_ADVICE, Reason};
 use crate::spec::job::JobSpec;
@@ -16,11 +16,9 @@ const FLAGS_MAX: usize = 10;
 impl LossAcceptance {
     /// Returns whether the omission of `item` is accepted, by its name or that of its table.
     pub fn covers_item(&self, item: &Item) -> bool {
-        self.omission().is_some_and(|(consequence, pattern)| {
-            let mut names = item.parent.iter().chain([&item.name]);
-            item.consequence() == Some(consequence)
-                && names.any(|name| Pattern::stored(pattern).is_match(name))
-        })
+        let mut names = item.parent.iter().chain([&item.name]);
+        item.consequence().and_then(Accepted::for_omission) == Some(self.loss)
+            && names.any(|name| Pattern::stored(&self.column).is_match(name))
     }
 }
 
@@ -33,7 +31,7 @@ fn missing_code(item: &Item, spec: &JobSpec) -> Option<&'static str> {
     else {
         return None;
     };
-    let (code, _) = OMISSION_CODES.into_iter().find(|it| it.1 == consequence)?;
+    let code = Accepted::for_omission(consequence)?.code();
     // The backup has lost these rows. Refusing its restore would save none.
     let is_past = reason == Reason::NotInBackup && consequence == Consequence::Rows;
     (!is_past && !spec.accept.iter().any(|it| it.covers_item(item))).then_some(code)

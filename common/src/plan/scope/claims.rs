@@ -1,39 +1,14 @@
-//! Carries the ownership of rows in shared tables from inspection to the plan, and from a migration
-//! to its verifications.
+//! Records the ownership of rows in shared tables in a plan, and passes it to verifications.
 //!
 //! Only inspection can see that no target row matches a filter, because the job's own rows match it
 //! afterwards. A table without such a claim stays of unknown ownership.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use crate::base::error_code::{Code, Failure};
 use crate::plan::Plan;
 use crate::plan::partitioner::TableSplit;
-use crate::schema::{Catalog, ObjectStage, SchemaObject};
 use crate::spec::job::{FollowMode, JobSpec};
-
-/// [`Catalog`] is a released type, so a claim travels as an object without statements.
-const CLAIM_KIND: &str = "row claim";
-
-/// Records that no target row matches the filter of the source table with this full name.
-pub fn record_claim(catalog: &mut Catalog, table: String) {
-    catalog.objects.push(SchemaObject {
-        kind: CLAIM_KIND.to_owned(),
-        name: table,
-        stage: ObjectStage::BeforeTables,
-        statements: Vec::new(),
-        undo: Vec::new(),
-        optional: true,
-        needs: Vec::new(),
-    });
-}
-
-pub(in crate::plan) fn take_claims(catalog: &mut Catalog) -> BTreeSet<String> {
-    let claims = catalog
-        .objects
-        .extract_if(.., |object| object.kind == CLAIM_KIND);
-    claims.map(|claim| claim.name).collect()
-}
 
 impl Plan {
     /// Lists an append's tables of unknown ownership. With CDC, each becomes one partition,

@@ -9,12 +9,9 @@ mod predicate;
 mod shard_filters;
 mod target_filter;
 mod translation;
-pub mod unrelated_databases;
 
 use std::borrow::Cow;
 
-pub use self::claims::record_claim;
-pub(super) use self::claims::take_claims;
 pub(super) use self::partitions::inherit_filters;
 pub use self::predicate::RowPredicate;
 use self::predicate::{ColumnTest, ValueTest};

@@ -11,7 +11,8 @@ use crate::base::error_code::{Code, Failure};
 use crate::base::glob_pattern::{Pattern, PatternSet};
 use crate::base::id::TableNo;
 use crate::engine::predicate_syntax::is_canonical_uuid;
-use crate::plan::data_loss::{Loss, LossAcceptance};
+use crate::plan::data_loss::Loss;
+use crate::plan::loss_acceptance::LossAcceptance;
 use crate::plan::{Plan, TablePlan};
 use crate::row::partition_hash::HashedType;
 use crate::schema::table_hierarchy::TableHierarchy;
@@ -375,7 +376,7 @@ impl Plan {
     /// the planned tables as before.
     pub fn keeps_shards(&self, old: &JobSpec, new: &JobSpec) -> bool {
         let placement = |spec: &JobSpec| {
-            let member = spec.shard_member().ok()?.or_else(|| spec.merge_member())?;
+            let member = spec.placement()?;
             let map = member.shard_map()?;
             Some((
                 spec.fills_shard(),

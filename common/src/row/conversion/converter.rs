@@ -193,27 +193,6 @@ impl Converter {
             Self::Ipv4ToNumber => "converted from an IPv4 address, as by INET_ATON".to_owned(),
         }
     }
-
-    /// Returns the value for a verdict's `conversion`. [`Conversion`] is released and cannot grow, so
-    /// the other converters are held as JSON in a value that has no meaning of its own.
-    pub(crate) fn pack(self) -> Box<Conversion> {
-        Box::new(match self {
-            Self::Standard(conversion) => conversion,
-            other => Conversion::Iso8601(T::Set {
-                values: vec![serde_json::to_string(&other).expect("plain data")],
-            }),
-        })
-    }
-
-    pub(crate) fn unpack(packed: &Conversion) -> Converter {
-        if let Conversion::Iso8601(T::Set { values }) = packed
-            && let [json] = values.as_slice()
-            && let Ok(converter) = serde_json::from_str(json)
-        {
-            return converter;
-        }
-        Self::Standard(packed.clone())
-    }
 }
 
 fn parse<V: std::str::FromStr>(cell: &[u8]) -> Option<V> {
@@ -222,22 +201,4 @@ fn parse<V: std::str::FromStr>(cell: &[u8]) -> Option<V> {
 
 fn parse_finite_float(cell: &[u8]) -> Option<f32> {
     parse::<f32>(cell).filter(|single| single.is_finite())
-}
-
-/// Serializes a [packed](Converter::pack) converter as itself, so that a process that does not know it
-/// cannot decode the plan.
-pub(crate) mod unpacked {
-    use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
-    use super::{Conversion, Converter};
-
-    type Packed = Option<Box<Conversion>>;
-
-    pub fn serialize<S: Serializer>(packed: &Packed, to: S) -> Result<S::Ok, S::Error> {
-        packed.as_deref().map(Converter::unpack).serialize(to)
-    }
-
-    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Packed, D::Error> {
-        Ok(Option::<Converter>::deserialize(from)?.map(Converter::pack))
-    }
 }

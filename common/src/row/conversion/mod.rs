@@ -16,7 +16,6 @@ use std::borrow::Cow;
 
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::converter::unpacked;
 pub use self::converter::{CastClause, Converter};
 pub use self::geometry::GeometryConstraint;
 pub use self::time_zone::{Zone, ZoneShift};

@@ -175,7 +175,6 @@ fn local_times_are_restored() {
             convert(&forward.inverse(&TIMESTAMP).expect("reversible"), utc),
             local
         );
-        assert_eq!(Converter::unpack(&forward.clone().pack()), forward);
     }
     for (name, is_utc) in [
         ("utc", true),

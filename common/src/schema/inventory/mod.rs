@@ -6,7 +6,6 @@
 mod notes;
 pub mod reconcile;
 mod summary;
-mod transport;
 
 use std::collections::{BTreeMap, BTreeSet};
 

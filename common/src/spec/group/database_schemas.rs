@@ -11,8 +11,6 @@ use crate::spec::job::{Endpoint, JobSpec};
 pub const DATABASES_OPTION: &str = "databases";
 /// Ends an exclude pattern that covers everything in a database.
 const ALL_CONTENTS: &str = ".*";
-/// Marks a database in a list of unrelated tables. No engine allows it in a name.
-const ENTRY_PREFIX: char = '\0';
 
 impl Endpoint {
     /// Returns the databases that serve as schemas, or `None` if the endpoint is a single database.
@@ -58,17 +56,7 @@ pub(super) fn qualify_patterns(spec: &mut JobSpec) {
     }
 }
 
-/// Returns the entry for a database that only the new side of a cutover has.
-pub fn unrelated_entry(database: &str) -> String {
-    format!("{ENTRY_PREFIX}{database}")
-}
-
-/// Removes the results of [`unrelated_entry`] from a list of tables, and returns their exclude patterns.
-pub fn take_unrelated(entries: &mut Vec<String>) -> Vec<String> {
-    let names = entries
-        .iter()
-        .filter_map(|it| it.strip_prefix(ENTRY_PREFIX));
-    let patterns = Vec::from_iter(names.map(|name| escape(name) + ALL_CONTENTS));
-    entries.retain(|it| !it.starts_with(ENTRY_PREFIX));
-    patterns
+/// Returns the exclude pattern that covers everything in a database.
+pub fn contents_pattern(database: &str) -> String {
+    escape(database) + ALL_CONTENTS
 }

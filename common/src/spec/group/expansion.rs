@@ -101,11 +101,9 @@ fn configure(mut spec: JobSpec, member: GroupMember) -> Result<JobSpec, Failure>
     match &member.kind {
         GroupKind::Server(_) => {}
         GroupKind::Split(_) => shards::configure_member(&mut spec, &member)?,
-        GroupKind::Merge(map) => {
-            if map.method.is_some() {
-                shards::configure_member(&mut spec, &member)?;
-            }
-            merge::configure_member(&mut spec, &member)?;
+        GroupKind::Merge(_) => {
+            shards::configure_member(&mut spec, &member)?;
+            merge::configure_member(&mut spec)?;
         }
     }
     if let Some(problem) = spec.problems().first() {

@@ -3,17 +3,15 @@
 //! Every member appends. A reference table belongs to all of them, so that foreign keys, views and
 //! write blocks cover it, but only the primary selects its rows.
 
-use super::shards::{MERGE_RULE, UNSHARDED_MERGE_RULE};
 use super::{GroupKind, GroupMember};
 use crate::base::error_code::{Code, Failure};
 use crate::spec::job::{DriftMode, JobSpec, TargetMode};
-use crate::spec::transform_rules::TableRule;
 
 /// The row filter of a reference table in the other members.
 pub const NO_ROWS: &str = "false // reference table";
 
-/// Makes a job the member of a merge. Call it after the shard map, if any, has been applied.
-pub fn configure_member(spec: &mut JobSpec, member: &GroupMember) -> Result<(), Failure> {
+/// Makes a job the member of a merge.
+pub fn configure_member(spec: &mut JobSpec) -> Result<(), Failure> {
     if spec.overwrites_target() {
         let what =
             "in a merge, truncate, recreate and --resync would delete the rows of other sources";
@@ -26,23 +24,14 @@ pub fn configure_member(spec: &mut JobSpec, member: &GroupMember) -> Result<(), 
         return Err(Failure::new(Code::Usage, what).fix("omit --drift apply"));
     }
     spec.target_mode = TargetMode::Append;
-    if !spec.is_sharded() {
-        let rule = TableRule {
-            table: UNSHARDED_MERGE_RULE.to_owned(),
-            filter: serde_json::to_string(member).ok(),
-            ..TableRule::default()
-        };
-        spec.rules.insert(0, rule);
-    }
     Ok(())
 }
 
 impl JobSpec {
     /// Returns whether the job reads one of several sources of its target.
     pub fn is_merged(&self) -> bool {
-        self.rules
-            .first()
-            .is_some_and(|rule| [MERGE_RULE, UNSHARDED_MERGE_RULE].contains(&rule.table.as_str()))
+        self.placement()
+            .is_some_and(|member| matches!(member.kind, GroupKind::Merge(_)))
     }
 
     /// Returns whether the job is merged, and no shard key tells its rows from those of other sources.
@@ -52,8 +41,7 @@ impl JobSpec {
 
     /// Returns the job's place in its merge.
     pub fn merge_member(&self) -> Option<GroupMember> {
-        let rule = self.rules.first().filter(|_| self.is_merged())?;
-        serde_json::from_str(rule.filter.as_deref()?).ok()
+        self.placement().filter(|_| self.is_merged()).cloned()
     }
 
     /// Returns the patterns of the tables whose rows another member of the merge provides.

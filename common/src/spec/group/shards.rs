@@ -1,7 +1,7 @@
 //! Validates a shard map, and stores it in the rules of each member.
 //!
 //! In a valid map, every key value and NULL belong to exactly one shard. The map is a rule, so every
-//! job that is derived from a member has it, and a version without groups refuses the job.
+//! job that is derived from a member has it.
 
 use std::collections::BTreeSet;
 
@@ -11,26 +11,15 @@ use crate::base::glob_pattern::{Pattern, PatternSet};
 use crate::spec::job::{JobSpec, VerifyMode};
 use crate::spec::transform_rules::TableRule;
 
-/// The table names of a shard rule, whose filter is the [`GroupMember`] as JSON.
-const SPLIT_RULE: &str = "(all tables of a split)";
-pub(super) const MERGE_RULE: &str = "(all tables of a merge)";
-pub(super) const UNSHARDED_MERGE_RULE: &str = "(reference tables of a merge)";
-
-/// Limits a member's job to the rows of its shard. Does nothing if the group has no shards.
+/// Limits the job of a split's or merge's member to its rows.
 ///
 /// # Errors
 ///
 /// Fails if the map is invalid, or the job has an option that shards do not support.
 pub fn configure_member(spec: &mut JobSpec, member: &GroupMember) -> Result<(), Failure> {
-    let table = match &member.kind {
-        GroupKind::Split(_) => SPLIT_RULE,
-        GroupKind::Merge(map) if map.method.is_some() => MERGE_RULE,
-        _ => return Ok(()),
-    };
     spec.rules.retain(|rule| !rule.is_shard_rule());
     let rule = TableRule {
-        table: table.to_owned(),
-        filter: serde_json::to_string(member).ok(),
+        shards: Some(Box::new(member.clone())),
         ..TableRule::default()
     };
     spec.rules.insert(0, rule);
@@ -48,23 +37,29 @@ fn invalid_map(what: impl std::fmt::Display) -> Failure {
 impl TableRule {
     /// Returns whether the rule holds a shard map, from which planning derives each table's filter.
     pub fn is_shard_rule(&self) -> bool {
-        [SPLIT_RULE, MERGE_RULE, UNSHARDED_MERGE_RULE].contains(&self.table.as_str())
+        self.shards.is_some()
     }
 }
 
 impl JobSpec {
+    /// Returns the job's place in its split or merge.
+    pub fn placement(&self) -> Option<&GroupMember> {
+        self.rules.first()?.shards.as_deref()
+    }
+
     /// Returns whether a shard map selects the job's rows.
     pub fn is_sharded(&self) -> bool {
-        self.rules
-            .first()
-            .is_some_and(|rule| [SPLIT_RULE, MERGE_RULE].contains(&rule.table.as_str()))
+        self.fills_shard()
+            || self
+                .placement()
+                .and_then(GroupMember::shard_map)
+                .is_some_and(|map| map.method.is_some())
     }
 
     /// Returns whether the job's target is a shard of its source, and has no rows of other writers.
     pub fn fills_shard(&self) -> bool {
-        self.rules
-            .first()
-            .is_some_and(|rule| rule.table == SPLIT_RULE)
+        self.placement()
+            .is_some_and(|member| matches!(member.kind, GroupKind::Split(_)))
     }
 
     /// Returns whether the final verification requires that no row has entered or left the shard. Members
@@ -86,18 +81,16 @@ impl JobSpec {
 
     /// Returns the validated contents of the job's shard rule.
     pub fn shard_member(&self) -> Result<Option<GroupMember>, Failure> {
-        if !self.is_sharded() {
+        let Some(member) = self.placement().filter(|_| self.is_sharded()) else {
             return Ok(None);
-        }
-        let json = self.rules[0].filter.as_deref().unwrap_or_default();
-        let member: GroupMember = serde_json::from_str(json).map_err(invalid_map)?;
+        };
         let count = member.members.len();
         let map = member
             .shard_map()
             .filter(|map| map.shards.len() == count && member.index < count);
         let map = map.ok_or_else(|| invalid_map("every member needs one shard"))?;
         map.validate(&member.members).map_err(invalid_map)?;
-        Ok(Some(member))
+        Ok(Some(member.clone()))
     }
 }
 

@@ -33,11 +33,11 @@ impl JobSpec {
         });
     }
 
-    /// Returns the casts that stand for neither a setting nor a sequence tie.
+    /// Returns the casts that stand for no setting.
     pub fn listed_casts(&self) -> impl Iterator<Item = &TypeCast> {
-        self.casts.iter().filter(|it| {
-            !it.is_case_insensitive_class() && it.job_time_zone().is_none() && !it.is_sequence_tie()
-        })
+        self.casts
+            .iter()
+            .filter(|it| !it.is_case_insensitive_class() && it.job_time_zone().is_none())
     }
 
     /// Returns whether a listed cast sets a type. The others change nothing within one engine.

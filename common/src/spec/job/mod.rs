@@ -26,8 +26,10 @@ use crate::base::glob_pattern;
 use crate::base::id::{JobId, JobUid};
 use crate::base::limits;
 use crate::cutover::{CutoverOptions, ReverseReplication};
-use crate::plan::data_loss::{Loss, LossAcceptance};
+use crate::plan::data_loss::Loss;
+use crate::plan::loss_acceptance::LossAcceptance;
 use crate::schema::TableSchema;
+use crate::spec::sequence_tie::SequenceTie;
 use crate::throttle::ThrottleSettings;
 use crate::verify::{RepairOptions, VerifyOptions};
 
@@ -293,6 +295,8 @@ pub struct JobSpec {
     pub casts: Vec<TypeCast>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rules: Vec<TableRule>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub sequences: Vec<SequenceTie>,
     /// The real encoding of text in a `SQL_ASCII` database or in `latin1` columns, as
     /// comma-separated names.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -457,6 +461,7 @@ impl JobSpec {
             accept: Vec::new(),
             casts: Vec::new(),
             rules: Vec::new(),
+            sequences: Vec::new(),
             source_encoding: None,
             infinite_zero_dates: false,
             schema_map: Vec::new(),
@@ -542,7 +547,9 @@ impl JobSpec {
 
     /// Returns whether any table has a row filter.
     pub fn has_filters(&self) -> bool {
-        self.rules.iter().any(|rule| rule.filter.is_some())
+        self.rules
+            .iter()
+            .any(|rule| rule.filter.is_some() || rule.is_shard_rule())
     }
 
     /// Returns whether the job is reverse replication that also replicates schema changes.

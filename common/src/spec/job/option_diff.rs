@@ -221,11 +221,7 @@ fn compare_mutable_options(left: &JobSpec, right: &JobSpec) -> [OptionComparison
             "--auto-resync",
             left.auto_resync != right.auto_resync,
         ),
-        (
-            "sequences",
-            "",
-            left.sequence_ties() != right.sequence_ties(),
-        ),
+        ("sequences", "", left.sequences != right.sequences),
         ("notify", "", left.notify != right.notify),
         (THROTTLE_KEY, "--set", left.throttle != right.throttle),
     ]

@@ -128,6 +128,7 @@ impl JobSpec {
         let rules = self.rules.iter().filter(|rule| {
             let mut columns = rule.columns.iter();
             rule.filter.is_some()
+                || rule.is_shard_rule()
                 || columns.any(|it| it.drop || it.mask.is_some() || !it.null_if.is_empty())
         });
         rules.map(|rule| rule.table.as_str()).collect()

@@ -34,7 +34,7 @@ impl JobSpec {
             .clone()
             .filter_map(|rule| Some(("table", rule.cast.as_ref()?)));
         let mut has_clause = false;
-        let casts = self.casts.iter().filter(|cast| !cast.is_sequence_tie());
+        let casts = self.casts.iter();
         for (key, text) in own.chain(casts.map(|cast| ("casts", &cast.to))) {
             match Cast::parse(text) {
                 Ok(cast) => has_clause |= cast.clause.is_some(),

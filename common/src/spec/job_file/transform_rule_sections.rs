@@ -9,6 +9,7 @@ use crate::row::conversion::{CastClause, Zone};
 use crate::schema::StoredForm;
 use crate::spec::cast::Cast;
 use crate::spec::job::JobSpec;
+use crate::spec::sequence_tie::SequenceTie;
 use crate::spec::transform_rules::{ColumnRule, ComputedColumn, Mask, TableRule, TypeCast};
 
 impl JobFileParser {
@@ -82,7 +83,11 @@ impl JobFileParser {
                 self.report(node.line, &path, "is missing");
             }
             for (_, column) in columns {
-                spec.tie_sequence(&name, &column);
+                spec.sequences.push(SequenceTie {
+                    sequence: name.clone(),
+                    is_negated: column.starts_with('-'),
+                    column: column.strip_prefix('-').unwrap_or(&column).to_owned(),
+                });
             }
         }
     }

@@ -401,6 +401,7 @@ mod tests {
             there: None,
             notes: Vec::new(),
             servers: None,
+            findings: Default::default(),
         }
     }
 

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::record::record_fields;
 use common::base::id::{Millis, TaskNo};
 use common::cdc::{Position, ResyncSnapshots};
 use common::protocol::recovery_task::{ResyncPart, RewrittenRows};
-use common::protocol::table_sync::{SyncMode, SyncOutcome, SyncRequest, SyncStep};
+use common::protocol::table_sync::{SyncMode, SyncOutcome, SyncRequest};
 use common::spec::job::RewriteOverrides;
 
 /// What a job records for source failovers.
@@ -85,9 +86,6 @@ pub(crate) struct Resync {
     pub mode: SyncMode,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request: Option<SyncRequest>,
-    /// The job's newest `Seal` task and its meaning.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub step_task: Option<(TaskNo, SyncStep)>,
     /// The overrides for a sync of chosen tables. Those of a resync also apply to its reloads.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overrides: Option<RewriteOverrides>,
@@ -98,6 +96,12 @@ pub(crate) struct Resync {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub keeps_ledger: bool,
 }
+
+record_fields!(Resync {
+    whole: step, lanes, restarts, parts_done, rows, mode, request, overrides, may_have_written,
+        keeps_ledger;
+    nested: pending, snapshots;
+});
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()

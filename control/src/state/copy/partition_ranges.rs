@@ -4,10 +4,10 @@ use crate::state::Job;
 use common::base::id::{PartitionNo, TableNo};
 use common::base::limits::COVERAGE_RANGES_MAX;
 use common::plan::PartitionSpec;
-use common::plan::page_ranges::PageGuard;
+use common::plan::page_ranges::POSITION_COLUMN;
 use common::plan::partitioner::TableSplit;
 use common::protocol::task::PartitionRun;
-use common::schema::KeyRange;
+use common::schema::{KeyRange, RangeKey};
 
 impl Job {
     /// Returns the table and key ranges of a partition.
@@ -40,22 +40,29 @@ impl Job {
     /// Returns the combined key ranges of consecutive partitions of one table.
     pub fn spec_of(&self, part: PartitionRun) -> Option<PartitionSpec> {
         let these = part.first.0 as usize..part.end.0 as usize;
-        let layout = self.index.layout.get(these)?;
-        let (table, class, _) = layout.first()?;
+        let layout = &self.index.layout;
+        let (table, class, _) = layout
+            .get(these.start)
+            .filter(|_| !these.is_empty() && these.end <= layout.len())?;
         let split = &self.plan.as_ref()?.table(*table).split;
         let mut buckets: Vec<u32> = layout
-            .iter()
+            .range(these)
             .flat_map(|(_, _, group)| group)
             .copied()
             .collect();
         buckets.sort_unstable();
         let runs = adjacent_runs(&buckets).map(|(a, b)| key_range_of_run(split, a, b));
-        let (columns, ranges) = match split {
-            TableSplit::Whole | TableSplit::Elsewhere => (Vec::new(), Vec::new()),
-            TableSplit::Bucketed { columns, .. } => (columns.clone(), runs.collect()),
+        let (key, ranges) = match split {
+            TableSplit::Whole | TableSplit::Elsewhere => Default::default(),
+            TableSplit::Bucketed { columns, .. } => {
+                (RangeKey::values(columns.clone()), runs.collect())
+            }
             TableSplit::Hashed(hash) => (hash.to_key(), runs.collect()),
             TableSplit::Pages(pages) => (
-                PageGuard::key_columns(self.page_guard(*table, pages)),
+                RangeKey {
+                    columns: vec![POSITION_COLUMN.to_owned()],
+                    kind: self.page_range_kind(*table, pages),
+                },
                 runs.collect(),
             ),
         };
@@ -63,7 +70,7 @@ impl Job {
             partition: part.first,
             table: *table,
             class: *class,
-            columns,
+            key,
             ranges,
             left_out: false,
         })

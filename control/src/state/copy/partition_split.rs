@@ -6,10 +6,9 @@
 //! since a rollback takes about as long as the load. It is also split if fewer partitions are
 //! waiting than slots are free.
 
-use std::sync::Arc;
-
 use super::partition_state::PartitionSplit;
 use super::two_phase_commit::check_job_running;
+use crate::record::SharedVec;
 use crate::state::{Applied, EventKind, Job, Partition, PartitionStage, Phase, Rejected, State};
 use common::base::id::{JobId, Millis, PartitionNo, TableNo};
 use common::base::limits::{LOAD_MS_MAX, PARTITIONS_MAX};
@@ -34,7 +33,7 @@ impl PartitionExtent {
 
 impl PartitionSplit {
     /// Moves the buckets that the partition gives up to a new partition at the end of `layout`.
-    pub(crate) fn apply(&self, layout: &mut Vec<(TableNo, u32, Vec<u32>)>) {
+    pub(crate) fn apply(&self, layout: &mut SharedVec<(TableNo, u32, Vec<u32>)>) {
         let (table, class, buckets) = &mut layout[self.partition.0 as usize];
         let rest = (*table, *class, buckets.split_off(self.kept as usize));
         layout.push(rest);
@@ -66,7 +65,7 @@ impl State {
             partition: no,
             kept,
         };
-        cut.apply(Arc::make_mut(&mut job.index.layout));
+        cut.apply(&mut job.index.layout);
         job.cuts.push(cut);
         job.partitions.push(Partition::default());
         job.set_partition_stage(new, PartitionStage::Waiting, Millis(0));
@@ -78,10 +77,10 @@ impl State {
 impl Job {
     /// Returns the table, class and buckets of every partition. The list is empty if the job copies
     /// no rows.
-    pub(crate) fn partition_layout(&self) -> Vec<(TableNo, u32, Vec<u32>)> {
+    pub(crate) fn partition_layout(&self) -> SharedVec<(TableNo, u32, Vec<u32>)> {
         let mut layout = match &self.plan {
-            Some(plan) if self.spec.copies() => plan.partitions(),
-            _ => Vec::new(),
+            Some(plan) if self.spec.copies() => plan.partitions().into_iter().collect(),
+            _ => SharedVec::default(),
         };
         for cut in &self.cuts {
             cut.apply(&mut layout);
@@ -92,8 +91,9 @@ impl Job {
     /// Returns the half-open range of a table's partition numbers as planned, before any split.
     pub fn planned_of(&self, table: TableNo) -> (u32, u32) {
         let layout = &self.index.layout;
-        let planned = &layout[..layout.len() - self.cuts.len()];
-        let before = |last: TableNo| planned.partition_point(|(table, _, _)| *table < last) as u32;
+        let planned = layout.len() - self.cuts.len();
+        let before =
+            |last: TableNo| layout.partition_point(planned, |(table, _, _)| *table < last) as u32;
         (before(table), before(TableNo(table.0 + 1)))
     }
 

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::record::record_fields;
 use common::base::id::{Millis, PartitionNo, TableNo, TaskNo, WorkerId};
 use common::protocol::snapshot_task::{OutdatedPartitions, SnapshotRowCounts};
 use common::row::digest::Digest;
@@ -66,6 +67,13 @@ pub(crate) struct SnapshotState {
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) unproven: BTreeSet<TableNo>,
 }
+
+record_fields!(SnapshotState {
+    whole: step, taken_at, mark, members, declined, protected, failures, needs_recheck, changed,
+        outdated, counted, unstable, catching_up, page_tables, has_rewritten, ddl_baseline,
+        unproven;
+    nested: rewrites;
+});
 
 impl SnapshotState {
     pub(crate) fn is_unused(&self) -> bool {

@@ -186,8 +186,7 @@ pub struct SwitchProgress {
     pub mirrored: bool,
     /// The time for which applications were blocked before the write downtime began.
     pub blocked_ms: u64,
-    /// The new side's tables that are not part of the job.
-    pub unrelated_tables: Vec<String>,
+    pub unrelated: common::cutover::UnrelatedObjects,
     /// Whether the new side has its write block and objects, so that reverse replication is planned.
     pub is_armed: bool,
 }

@@ -11,9 +11,7 @@ use common::base::error_code::Failure;
 use common::base::id::{JobId, TableNo};
 use common::cdc::Position;
 use common::cutover::translated_schema::can_translate_schema;
-use common::cutover::{
-    ReverseReplication, retained_tables, reverse_replication_plan, target_only_columns,
-};
+use common::cutover::{ReverseReplication, reverse_replication_plan, target_only_columns};
 use common::plan::child_job_names::child_job_uid;
 use common::protocol::task::TaskKind;
 use common::spec::group::database_schemas;
@@ -101,29 +99,30 @@ impl State {
         };
         cutover.reverse = Some(JobId(number));
         let mut reverse = ReverseReplication::new(id, cutover.round, cutover.to.other());
-        let (mut unrelated, mut columns, mut retained) = (Vec::new(), Vec::new(), Vec::new());
-        let (mut translates, mut databases) = (false, Vec::new());
+        let unrelated = std::mem::take(&mut cutover.switch.unrelated);
+        let mut translates = false;
         if let Some(plan) = &job.plan {
             reverse.owner = Some(job.uid.clone());
-            unrelated = std::mem::take(&mut cutover.switch.unrelated_tables);
-            retained = retained_tables::take_entries(&mut unrelated);
-            databases = database_schemas::take_unrelated(&mut unrelated);
-            columns = target_only_columns::take_entries(&mut unrelated);
             // After a direction that did not mirror the schema, the two schemas may differ.
             let may_differ = cutover.stream != id && !cutover.switch.mirrored;
-            if columns.is_empty() && !may_differ {
+            if unrelated.columns.is_empty() && !may_differ {
                 reverse.mirrors_schema =
                     reverse_replication_plan::can_mirror_schema(&job.spec, plan);
                 translates = can_translate_schema(&job.spec, plan);
             }
         }
         let mut spec = job.reverse_spec(reverse, translates);
-        target_only_columns::omit(&mut spec, &columns);
-        spec.exclude.extend(databases);
+        target_only_columns::omit(&mut spec, &unrelated.columns);
+        spec.exclude.extend(
+            unrelated
+                .databases
+                .iter()
+                .map(|name| database_schemas::contents_pattern(name)),
+        );
         spec.exclude
-            .extend(unrelated.iter().map(|name| exact_pattern(name)));
+            .extend(unrelated.tables.iter().map(|name| exact_pattern(name)));
         let mut stream = Job::new(child_job_uid(&job.uid, number), spec, now);
-        stream.alterations.retained_tables = retained;
+        stream.alterations.retained_tables = unrelated.retained_tables;
         stream.waits = true;
         stream.begin_phase();
         self.next_job = number;

@@ -384,7 +384,7 @@ impl Job {
             }
             (CutoverOperation::Arm, TaskResult::Armed(installed)) => {
                 cutover.switch.blocked_ms += installed.blocked_ms;
-                cutover.switch.unrelated_tables = installed.unrelated_tables;
+                cutover.switch.unrelated = installed.unrelated;
             }
             (
                 CutoverOperation::Arm

@@ -314,10 +314,9 @@ impl Job {
         spec.source_failovers = self.spec.source_failovers;
         self.adapt_to_new_hosts(&spec);
         if spec.rules != self.spec.rules
-            && let (Ok(member), Some(plan)) = (spec.shard_member(), &mut self.plan)
-            && let Some(member) = member.or_else(|| spec.merge_member())
+            && let (Some(member), Some(plan)) = (spec.placement(), &mut self.plan)
         {
-            std::sync::Arc::make_mut(plan).strategy.group = Some(member);
+            std::sync::Arc::make_mut(plan).strategy.group = Some(member.clone());
         }
         let follows = spec.follow;
         self.spec = spec;

@@ -15,7 +15,7 @@ use common::base::id::TableNo;
 use common::base::limits::BATCH_TABLES_MIN;
 use common::plan::Plan;
 use common::protocol::lease::{Lease, WorkUnit};
-use common::protocol::task::{TaskKind, TaskResult, WriteDetectionResult};
+use common::protocol::task::{TaskKind, WriteDetectionResult};
 use common::schema::table_hierarchy::TableHierarchy;
 use common::schema::{Index, WriteCounters};
 use common::spec::job::FollowMode;
@@ -276,30 +276,23 @@ impl Job {
         self.early.has_read_back(table) && !self.needs_horizon(table)
     }
 
-    /// Applies the result of [`TaskKind::ProbeWrites`]. Returns false if it is no such result.
-    pub(super) fn record_probe(&mut self, table: TableNo, result: &TaskResult) -> bool {
-        let parts = match result {
-            TaskResult::Batch(parts) => parts.as_slice(),
-            result => std::slice::from_ref(result),
-        };
-        let (found, horizon) = match parts {
-            [TaskResult::Settled(found)] => (found, None),
-            [TaskResult::Settled(found), TaskResult::Noted(horizon)] => (found, horizon.first()),
-            _ => return false,
-        };
+    /// Applies the result of [`TaskKind::ProbeWrites`].
+    pub(super) fn record_probe(
+        &mut self,
+        table: TableNo,
+        found: WriteDetectionResult,
+        horizon: Option<WriteCounters>,
+    ) {
         let is_useful = match found {
             WriteDetectionResult::Unmoved => !self.needs_horizon(table),
             WriteDetectionResult::Unknown => horizon.is_some(),
         };
         if is_useful {
             if let Some(horizon) = horizon {
-                self.early
-                    .horizons
-                    .insert(table, WriteCounters(horizon.clone()));
+                self.early.horizons.insert(table, horizon);
             }
             self.add_early_read_back(table);
         }
-        true
     }
 
     /// Returns the source's and the target's horizon, if the final verification can use them.

@@ -40,7 +40,7 @@ impl RetiredJob {
             job.apart
                 .aside
                 .get(&TableNo(no))
-                .is_some_and(|suspension| suspension.gone)
+                .is_some_and(|suspension| suspension.is_gone())
         };
         RetiredJob {
             id,

@@ -4,7 +4,6 @@ use crate::state::Job;
 use common::base::error_code::Failure;
 use common::cutover::{CutoverOperation, Side};
 use common::plan::Plan;
-use common::protocol::attached_items::detach_items;
 use common::protocol::task::{TaskKind, TaskResult};
 use common::schema::inventory::{Inventory, Item, Reason};
 use common::verify::schema_drift_and_failures::drift_note;
@@ -40,8 +39,8 @@ impl Job {
         inventory
     }
 
-    /// Stores the items that are attached to a task's result, and returns the result without them.
-    pub(super) fn record_late_items(&mut self, kind: &TaskKind, result: TaskResult) -> TaskResult {
+    /// Stores the omissions that a task has found.
+    pub(super) fn record_late_items(&mut self, kind: &TaskKind, items: &[Item]) {
         let task = match kind {
             TaskKind::Catalogue { .. } => "schema check".to_owned(),
             TaskKind::Cutover(step)
@@ -66,15 +65,13 @@ impl Job {
             TaskKind::Create => "creation".to_owned(),
             TaskKind::Objects => "objects".to_owned(),
             TaskKind::ForeignKeys { table } => format!("foreign keys {}", table.0),
-            _ => return result,
+            _ => return,
         };
-        let (result, items) = detach_items(result);
         if items.is_empty() {
             self.late_items.remove(&task);
         } else {
-            self.late_items.insert(task, items);
+            self.late_items.insert(task, items.to_vec());
         }
-        result
     }
 
     /// Adds the notes of the omissions that were found after planning.

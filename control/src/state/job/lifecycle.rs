@@ -181,16 +181,8 @@ impl State {
         let WorkUnit::Task(no) = lease.unit else {
             unreachable!("the lease was checked to be a task lease")
         };
-        if let TaskResult::Snapshot(SnapshotResult::Opened(opened)) = result {
-            return self.record_opened(lease.job, no, opened, None);
-        }
-        if let TaskResult::Batch(parts) = &result
-            && let [
-                TaskResult::Snapshot(SnapshotResult::Opened(opened)),
-                TaskResult::Noted(baseline),
-            ] = parts.as_slice()
-        {
-            return self.record_opened(lease.job, no, opened.clone(), baseline.first().cloned());
+        if let TaskResult::Snapshot(SnapshotResult::Opened(opened, baseline)) = result {
+            return self.record_opened(lease.job, no, opened, baseline);
         }
         let kind = job.tasks[no.0 as usize].kind.clone();
         let done = EventKind::TaskDone {

@@ -295,7 +295,7 @@ pub(crate) struct Membership {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct JobIndex {
     /// The table, class and buckets of each partition.
-    pub layout: Arc<Vec<(TableNo, u32, Vec<u32>)>>,
+    pub layout: SharedVec<(TableNo, u32, Vec<u32>)>,
     /// The scheduling rank of each table, largest first. This leaves small work for the end, and
     /// builds the largest table's key while others are copied.
     pub table_ranks: Arc<[u32]>,
@@ -592,7 +592,7 @@ impl Job {
     /// Rebuilds the in-memory indexes.
     pub(crate) fn reindex(&mut self) {
         let mut index = JobIndex {
-            layout: self.partition_layout().into(),
+            layout: self.partition_layout(),
             table_ranks: self.rank_tables().into(),
             ..JobIndex::default()
         };

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::record::record_fields;
 use crate::state::table::record::SyncEvent;
 use crate::state::{Job, Phase};
 use common::base::error_code::Failure;
@@ -12,7 +13,9 @@ use common::base::id::TableNo;
 use common::cdc::StaleCause;
 use common::protocol::job_context::RewriteStage;
 use common::protocol::task::{TaskKind, TaskResult};
+use common::protocol::task_findings::TaskFindings;
 use common::spec::job::{JobPurpose, RewritePreview};
+use common::verify::RangeResult;
 use common::verify::deletion_limit::{self, PlannedChanges};
 
 /// The number of notes about saved rows, of which each worker host contributes one.
@@ -33,6 +36,11 @@ pub(crate) struct RewritePlan {
     /// Where the workers have saved rows, in this or an earlier resync.
     notes: BTreeSet<String>,
 }
+
+record_fields!(RewritePlan {
+    whole: is_automatic, is_approved, has_adopted, notes;
+    nested: differing;
+});
 
 impl RewritePlan {
     pub fn is_unused(&self) -> bool {
@@ -79,43 +87,24 @@ impl Job {
         &mut self,
         kind: &TaskKind,
         result: TaskResult,
+        findings: &TaskFindings,
     ) -> Option<TaskResult> {
-        if let (TaskKind::Join(_), TaskResult::Batch(reports)) = (kind, &result)
-            && let [TaskResult::Noted(notes), last @ TaskResult::Followed(_)] = reports.as_slice()
-        {
-            self.rewrite.add_notes(notes);
-            return Some(last.clone());
-        }
+        self.rewrite.add_notes(findings.saved_rows.as_slice());
         let Some((part, table)) = kind.resync_part().map(|part| (part.lane, part.table)) else {
             return Some(result);
         };
-        let plan = &mut self.rewrite;
-        let reports = match &result {
-            TaskResult::Batch(reports) => reports.as_slice(),
-            result => std::slice::from_ref(result),
-        };
-        let (last, earlier) = match reports {
-            [TaskResult::Examined(found)] => {
-                let changes = PlannedChanges::new(found.at_target.rows, &found.counts);
-                plan.differing.insert(part, (table, changes));
-                return None;
-            }
-            [
-                earlier @ ..,
-                last @ (TaskResult::Recovered(_) | TaskResult::Cut(_)),
-            ] => (last, earlier),
-            _ => return Some(result),
-        };
-        match earlier {
-            [TaskResult::Examined(found)] => {
-                let changes = PlannedChanges::new(found.at_target.rows, &found.counts);
-                self.tables.record(table, SyncEvent::Compared(changes));
-            }
-            [TaskResult::Noted(notes)] => plan.add_notes(notes),
-            _ => {}
+        let changes =
+            |found: &RangeResult| PlannedChanges::new(found.at_target.rows, &found.counts);
+        if let TaskResult::Examined(found) = &result {
+            self.rewrite.differing.insert(part, (table, changes(found)));
+            return None;
         }
-        plan.differing.remove(&part);
-        Some(last.clone())
+        if let Some(found) = &findings.compared {
+            self.tables
+                .record(table, SyncEvent::Compared(changes(found)));
+        }
+        self.rewrite.differing.remove(&part);
+        Some(result)
     }
 
     /// Approves the second pass if the first is complete, and returns whether it did. Call it when

@@ -108,14 +108,14 @@ impl Job {
         totals.read_back = Digest::default();
         let expected = totals.digest;
         for at in 0..=found.bounds.len() {
-            let (columns, range) = (found.columns.clone(), found.bounds.range(at));
+            let (key, range) = (found.key.clone(), found.bounds.range(at));
             self.add_task(TaskKind::Verify {
                 table,
                 at_source: false,
                 expected,
                 part: None,
                 spec: None,
-                cut: Some(Box::new(TargetRangeScan::Range { columns, range })),
+                cut: Some(Box::new(TargetRangeScan::Range { key, range })),
             });
         }
     }

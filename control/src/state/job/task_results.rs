@@ -19,9 +19,10 @@ impl Job {
         if matches!(kind, TaskKind::Follow { .. } | TaskKind::Release) {
             self.forget_abandoned_children();
         }
-        let result = self.record_late_items(kind, result);
-        let result = self.record_null_counts(kind, result);
-        let Some(result) = self.record_rewrite_report(kind, result) else {
+        let (result, findings) = result.split_findings();
+        self.record_null_counts(kind, &findings);
+        self.record_late_items(kind, &findings.omitted);
+        let Some(result) = self.record_rewrite_report(kind, result, &findings) else {
             return Ok(Ok(()));
         };
         match (kind, result) {
@@ -31,12 +32,12 @@ impl Job {
                 return Ok(self.apply_batch_results(members, results));
             }
             (TaskKind::Repair { .. }, TaskResult::Done) if self.spec.purpose.is_migration() => {}
-            (TaskKind::Repair { range, .. }, TaskResult::Batch(digests))
+            (TaskKind::Repair { range, .. }, TaskResult::Rewritten(digests))
                 if self.uses_snapshot() =>
             {
                 self.record_rewritten_rows(PartitionNo(*range), &digests);
             }
-            (TaskKind::Resolve { units, .. }, TaskResult::Batch(outcomes)) => {
+            (TaskKind::Resolve { units, .. }, TaskResult::Committed(outcomes)) => {
                 self.record_lost_commits(units, &outcomes);
             }
             (TaskKind::Key { table }, TaskResult::Done) if self.has_rewrites(*table) => {}
@@ -45,7 +46,8 @@ impl Job {
                 self.record_early_indexes(*table)
             }
             (TaskKind::Analyze { table }, TaskResult::Done) => self.record_statistics(*table),
-            (TaskKind::ProbeWrites { table, .. }, result) if self.record_probe(*table, &result) => {
+            (TaskKind::ProbeWrites { table, .. }, TaskResult::Probed(found, horizon)) => {
+                self.record_probe(*table, found, horizon)
             }
             (TaskKind::Verify { table, .. }, TaskResult::Digested(found))
                 if self.is_optional(kind) =>
@@ -65,7 +67,7 @@ impl Job {
                 self.record_ported_objects(kind, statuses)
             }
             (TaskKind::Catalogue { .. }, TaskResult::Done) if self.only_reads() => {}
-            (TaskKind::Catalogue { .. }, TaskResult::Batch(tables)) if self.only_reads() => {
+            (TaskKind::Catalogue { .. }, TaskResult::Violations(tables)) if self.only_reads() => {
                 self.record_constraint_scan(tables)
             }
             (TaskKind::Drop { table }, TaskResult::Done) => {
@@ -114,7 +116,22 @@ impl Job {
             (TaskKind::Objects, TaskResult::Surveyed(found)) => {
                 self.record_schema_changes(found.changed)
             }
-            (TaskKind::Secure, result) => self.apply_start_position_result(result)?,
+            (
+                TaskKind::Secure,
+                TaskResult::Secured {
+                    secured,
+                    mark,
+                    outdated,
+                },
+            ) => {
+                self.record_start_position(secured, mark);
+                if !outdated.is_empty() {
+                    self.reload_outdated_tables(&outdated);
+                }
+                if self.spec.adopt {
+                    self.begin_adoption();
+                }
+            }
             (TaskKind::Follow { .. } | TaskKind::Drain(_), TaskResult::Followed(checkpoint)) => {
                 return Ok(self.record_checkpoint(*checkpoint));
             }
@@ -166,26 +183,6 @@ impl Job {
             .iter()
             .flat_map(|swap| &swap.foreign_keys);
         self.dropped_foreign_keys.extend(dropped.cloned());
-    }
-
-    fn apply_start_position_result(&mut self, result: TaskResult) -> Result<(), Rejected> {
-        match result {
-            TaskResult::Secured(start) => self.record_start_position(start, None),
-            TaskResult::SecuredAt(start, counters) => self.record_start_position(start, counters),
-            TaskResult::SecuredLate {
-                secured: start,
-                mark: counters,
-                outdated,
-            } => {
-                self.record_start_position(start, counters);
-                self.reload_outdated_tables(&outdated);
-            }
-            result => return Err(unexpected_result(&TaskKind::Secure, &result)),
-        }
-        if self.spec.adopt {
-            self.begin_adoption();
-        }
-        Ok(())
     }
 
     fn record_digest(&mut self, kind: &TaskKind, found: Digest) -> Result<(), Failure> {

@@ -19,7 +19,7 @@ impl Job {
             return BTreeSet::new();
         }
         let excluded = self.excluded();
-        let dropped = self.apart.aside.iter().filter(|(_, table)| table.gone);
+        let dropped = self.apart.aside.iter().filter(|(_, table)| table.is_gone());
         dropped
             .map(|(no, _)| *no)
             .filter(|no| {
@@ -39,7 +39,7 @@ impl Job {
         };
         let (names, folds) = (&plan.target.engine.facts().names, plan.target.folds_names);
         let is_dropped =
-            |no: &TableNo| { self.apart.aside.get(no) }.is_some_and(|entry| entry.gone);
+            |no: &TableNo| { self.apart.aside.get(no) }.is_some_and(|entry| entry.is_gone());
         let numbered = (0u32..).map(TableNo).zip(&plan.tables);
         let mut existing = numbered.filter(|(no, _)| !is_dropped(no));
         existing.any(|(_, TablePlan { target, .. })| {

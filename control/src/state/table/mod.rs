@@ -1,7 +1,7 @@
 //! The lifecycle of a table, and the sync that makes a target table match the source again.
 //!
 //! [`TableState`] is computed here and nowhere else. Its inputs are the table's suspension in the
-//! checkpoint, whose format is released, and the table's record.
+//! checkpoint and the table's record.
 
 pub(super) mod alterations;
 mod altered_tables;
@@ -21,6 +21,7 @@ mod unverified_tables;
 use crate::state::{Job, Phase, State};
 use common::base::id::{JobId, TableNo};
 use common::cdc::StaleCause;
+use common::cdc::SuspensionKind;
 
 /// The state of one table of a migration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -172,11 +173,11 @@ impl Job {
             return TableState::Copying;
         };
         if let Some(suspension) = self.apart.aside.get(&table) {
-            return match suspension.stale_cause() {
-                Some(cause) if self.can_sync(table) => TableState::Stale(cause),
-                _ if !suspension.gone => TableState::Suspended,
-                _ if suspension.why == transition::EXCLUDED => TableState::Excluded,
-                _ => TableState::Dropped,
+            return match suspension.kind {
+                SuspensionKind::Stale(cause) if self.can_sync(table) => TableState::Stale(cause),
+                SuspensionKind::Excluded => TableState::Excluded,
+                SuspensionKind::Dropped | SuspensionKind::TracedDrop => TableState::Dropped,
+                _ => TableState::Suspended,
             };
         }
         let phase = self.effective_phase();

@@ -6,6 +6,7 @@ use std::ops::Not;
 
 use serde::{Deserialize, Serialize};
 
+use crate::record::{Change, MergeError, Record};
 use common::base::id::{JobId, Millis, TableNo};
 use common::cdc::StaleCause;
 use common::protocol::recovery_task::RewrittenRows;
@@ -88,6 +89,18 @@ pub(crate) enum SyncEvent {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub(crate) struct TableRecords(pub(super) BTreeMap<TableNo, TableRecord>);
+
+impl Record for TableRecord {}
+
+impl Record for TableRecords {
+    fn change_from(&self, old: &Self) -> Option<Change> {
+        self.0.change_from(&old.0)
+    }
+
+    fn merge_change(&mut self, change: Change) -> Result<(), MergeError> {
+        self.0.merge_change(change)
+    }
+}
 
 impl TableRecords {
     pub fn is_empty(&self) -> bool {

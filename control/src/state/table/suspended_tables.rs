@@ -270,7 +270,7 @@ impl Job {
 
     /// Returns the names of the planned tables that no longer exist on the source.
     pub(crate) fn tables_dropped_on_source(&self) -> BTreeSet<String> {
-        let dropped = { self.apart.aside.iter() }.filter(|(_, suspension)| suspension.gone);
+        let dropped = { self.apart.aside.iter() }.filter(|(_, suspension)| suspension.is_gone());
         let named = dropped.filter_map(|(no, _)| self.plan.as_ref()?.tables.get(no.0 as usize));
         named.map(|table| table.source.full_name()).collect()
     }

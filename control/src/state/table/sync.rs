@@ -93,7 +93,7 @@ impl Job {
             mode: sync.mode,
             tables: self.tables.having(|it| it.syncing).collect(),
             request: sync.request.clone(),
-            step: sync.step_task,
+            step_task: self.sync_step().map(|(task, _)| task),
             new_target: self.sync_queue.has_new_target.then(|| self.finished_work()),
         })
     }
@@ -110,9 +110,10 @@ impl Job {
         }
     }
 
-    /// Returns the job's newest `Seal` task and the step that it performs.
+    /// Returns the job's newest step task and its step.
     pub fn sync_step(&self) -> Option<(TaskNo, SyncStep)> {
-        self.resync.as_ref()?.step_task
+        let mut tasks = self.tasks.iter().enumerate().rev();
+        tasks.find_map(|(no, task)| Some((TaskNo(no as u32), task.kind.sync_step()?)))
     }
 
     /// Returns the safeguards that do not apply to the rows that the job rewrites now.
@@ -160,7 +161,6 @@ impl Job {
         self.resync = Some(Box::new(Resync {
             mode,
             request,
-            step_task: previous.step_task,
             overrides,
             keeps_ledger,
             may_have_written: interrupts && previous.may_have_written,
@@ -259,9 +259,7 @@ impl Job {
     fn add_replay_step(&mut self) -> bool {
         let last = self.live_tasks().last().map(|task| &task.kind);
         let has_replayed = last.is_some_and(|kind| kind.is_follow(CdcStopPoint::EndOfCopy));
-        if matches!(last, Some(TaskKind::Resync(_)))
-            && matches!(self.sync_step(), Some((_, SyncStep::Finish)))
-        {
+        if last.and_then(TaskKind::sync_step) == Some(SyncStep::Finish) {
             return false;
         }
         if !has_replayed {
@@ -300,9 +298,8 @@ impl Job {
         if step != SyncStep::Prepare && self.sync_mode() != Some(SyncMode::NoReplay) {
             self.stop_log_retention();
         }
-        let no = TaskNo(self.tasks.len() as u32);
-        self.resync_mut().step_task = Some((no, step));
-        let task = ResyncTask::Seal {
+        let task = ResyncTask::Step {
+            step,
             // A job without CDC has no position, and its task only fences lanes.
             from: self.secured.clone().unwrap_or_else(|| StartPosition {
                 position: Position::default(),
@@ -325,25 +322,28 @@ impl Job {
             (ResyncTask::Repair(part), TaskResult::Cut(split)) if part.range.is_none() => {
                 self.resync_mut().pending.remove(&part.lane);
                 for at in 0..=split.bounds.len() {
-                    let range = (split.columns.clone(), split.bounds.range(at));
+                    let range = (split.key.clone(), split.bounds.range(at));
                     let part = self.add_pending_part(part.table, Some(range));
                     self.add_resync_task(ResyncTask::Repair(part));
                 }
             }
-            (ResyncTask::Seal { .. }, result) => return self.apply_step_result(result),
+            (ResyncTask::Step { step, .. }, result) => {
+                return self.apply_step_result(*step, result);
+            }
             (task, TaskResult::Recovered(result)) => return self.apply_recovery(task, *result),
             (_, result) => return Err(Box::new(result)),
         }
         Ok(())
     }
 
-    fn apply_step_result(&mut self, result: TaskResult) -> Result<(), Box<TaskResult>> {
-        let Some((_, step)) = self.sync_step() else {
-            return Err(Box::new(result));
-        };
+    fn apply_step_result(
+        &mut self,
+        step: SyncStep,
+        result: TaskResult,
+    ) -> Result<(), Box<TaskResult>> {
         match (step, result) {
             (SyncStep::Hold, TaskResult::Followed(checkpoint)) => self.record_hold(*checkpoint),
-            (SyncStep::Prepare, TaskResult::SecuredLate { outdated, .. }) => {
+            (SyncStep::Prepare, TaskResult::Prepared(outdated)) => {
                 self.reload_outdated_tables(&outdated);
                 self.plan_sync_parts();
             }

@@ -16,6 +16,7 @@ use common::protocol::recovery_task::{ResyncPart, ResyncTask, RewrittenRows};
 use common::protocol::table_sync::SyncMode;
 use common::protocol::task::TaskKind;
 use common::schema::KeyRange;
+use common::schema::RangeKey;
 use common::spec::job::JobPurpose;
 use common::verify::TableRange;
 
@@ -86,15 +87,12 @@ impl Job {
                     && (!is_keyless || scope.mode == SyncMode::NoReplay)
                     && all
                         .iter()
-                        .all(|it| !it.columns.is_empty() && !it.ranges.is_empty())
+                        .all(|it| !it.key.columns.is_empty() && !it.ranges.is_empty())
             });
             if let Some(ranges) = ranges {
-                for TableRange {
-                    columns, ranges, ..
-                } in ranges
-                {
+                for TableRange { key, ranges, .. } in ranges {
                     for range in ranges {
-                        self.add_pending_part(no, Some((columns.clone(), range.clone())));
+                        self.add_pending_part(no, Some((key.clone(), range.clone())));
                     }
                 }
             } else {
@@ -107,7 +105,7 @@ impl Job {
     pub(super) fn add_pending_part(
         &mut self,
         table: TableNo,
-        range: Option<(Vec<String>, KeyRange)>,
+        range: Option<(RangeKey, KeyRange)>,
     ) -> ResyncPart {
         let resync = self.resync_mut();
         let part = ResyncPart {

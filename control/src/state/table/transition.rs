@@ -8,12 +8,9 @@ use super::record::{SyncEvent, TableRecord, TableRecords};
 use crate::state::Job;
 use common::base::error_code::Failure;
 use common::base::id::TableNo;
-use common::cdc::{StaleCause, TableSuspension, UnreplicatedTables};
+use common::cdc::{StaleCause, SuspensionKind, TableSuspension, UnreplicatedTables};
 use common::protocol::table_sync::SyncMode;
 use common::spec::job::{JobSpec, exact_pattern};
-
-/// The stored reason that tells an excluded table from a dropped one.
-pub(super) const EXCLUDED: &str = "the table was excluded";
 
 /// What has happened to a planned table.
 #[derive(Clone, Copy, Debug)]
@@ -58,20 +55,21 @@ fn next_suspension(
     before: Option<TableSuspension>,
     event: TableEvent<'_>,
 ) -> Option<TableSuspension> {
-    let suspension = |why: &str, gone| TableSuspension {
-        why: why.to_owned(),
-        gone,
-    };
     match event {
         TableEvent::BecameStale(cause, detail) => {
             before.or_else(|| Some(TableSuspension::stale(cause, detail)))
         }
         TableEvent::Failed(_) if before.iter().any(|it| it.stale_cause().is_none()) => before,
-        TableEvent::Failed(why) | TableEvent::ReloadQueued(why) => Some(suspension(why, false)),
-        TableEvent::Mirrored(reported) => reported.filter(|it| it.gone).cloned(),
-        TableEvent::NotFound => before.map(|it| suspension(&it.why, true)),
+        TableEvent::Failed(why) | TableEvent::ReloadQueued(why) => {
+            Some(TableSuspension::altered(why.to_owned(), false))
+        }
+        TableEvent::Mirrored(reported) => reported.filter(|it| it.is_gone()).cloned(),
+        TableEvent::NotFound => before.map(TableSuspension::into_gone),
         TableEvent::DroppedOnTarget => before,
-        TableEvent::Excluded => Some(suspension(EXCLUDED, true)),
+        TableEvent::Excluded => Some(TableSuspension {
+            kind: SuspensionKind::Excluded,
+            why: "the table was excluded".to_owned(),
+        }),
     }
 }
 
@@ -221,7 +219,7 @@ mod tests {
         let stale = TableEvent::BecameStale(StaleCause::MissedCascade, "parent (a): b");
         let after = |events: &[TableEvent<'_>]| {
             let last = events.iter().copied().fold(None, next_suspension);
-            last.map(|it| (it.stale_cause(), it.gone))
+            last.map(|it| (it.stale_cause(), it.is_gone()))
         };
         assert_eq!(after(&[TableEvent::NotFound]), None);
         assert_eq!(

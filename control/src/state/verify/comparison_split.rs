@@ -38,7 +38,7 @@ impl Job {
             TaskKind::Examine { range, .. } => {
                 let Some(whole) = self
                     .range_spec(*range)
-                    .filter(|spec| spec.columns.is_empty())
+                    .filter(|spec| spec.key.columns.is_empty())
                 else {
                     return false;
                 };
@@ -101,7 +101,7 @@ impl Job {
             .values()
             .filter_map(|(table, split)| {
                 let plan = self.plan.as_ref()?.tables.get(table.0 as usize)?;
-                is_hash_split(plan, &split.columns).then_some(*table)
+                is_hash_split(plan, &split.key.columns).then_some(*table)
             })
     }
 }
@@ -111,7 +111,7 @@ fn parts_spec(range: u32, table: TableNo, split: &KeySample, parts: Range<usize>
         partition: PartitionNo(range),
         table,
         class: parts.start as u32,
-        columns: split.columns.clone(),
+        key: split.key.clone(),
         ranges: parts.map(|part| split.bounds.range(part)).collect(),
         left_out: false,
     }

@@ -6,35 +6,20 @@
 
 use crate::state::Job;
 use common::base::error_code::{Code, Failure};
-use common::base::id::TableNo;
 use common::protocol::snapshot_task::SnapshotTask;
-use common::protocol::task::{TaskKind, TaskResult};
+use common::protocol::task::TaskKind;
+use common::protocol::task_findings::TaskFindings;
 
 impl Job {
-    /// Records the NULL counts of a result, and returns the result without them.
-    pub(crate) fn record_null_counts(&mut self, kind: &TaskKind, result: TaskResult) -> TaskResult {
+    pub(crate) fn record_null_counts(&mut self, kind: &TaskKind, findings: &TaskFindings) {
         let counts_source = matches!(kind.snapshot(), Some(SnapshotTask::Count { .. }))
             || (matches!(kind, TaskKind::Catalogue { .. }) && self.is_followed());
         if counts_source {
-            self.nulls.source.clear();
+            self.nulls.source.clone_from(&findings.source_nulls);
         }
-        let TaskResult::Batch(mut parts) = result else {
-            return result;
-        };
-        match (kind, parts.as_slice()) {
-            (TaskKind::Verify { table, .. }, [TaskResult::Digested(nulls), _]) => {
-                *self.nulls.target.entry(*table).or_default() += *nulls;
-            }
-            (_, [TaskResult::Batch(tables), _]) if counts_source => {
-                for (table, counted) in (0u32..).map(TableNo).zip(tables) {
-                    if let TaskResult::Digested(nulls) = counted {
-                        self.nulls.source.insert(table, *nulls);
-                    }
-                }
-            }
-            _ => return TaskResult::Batch(parts),
+        if let (TaskKind::Verify { table, .. }, Some(nulls)) = (kind, findings.target_nulls) {
+            *self.nulls.target.entry(*table).or_default() += nulls;
         }
-        parts.remove(1)
     }
 
     /// Checks the tables that have been read back. With CDC, a write during the count can explain a

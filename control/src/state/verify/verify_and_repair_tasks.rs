@@ -4,12 +4,13 @@
 use std::collections::BTreeSet;
 
 use crate::state::{Job, Phase, State, Task, TaskStage};
+use common::assessment::constraint_findings::ViolatingRows;
 use common::assessment::scan_result::merge_problems;
 use common::base::id::{JobId, PartitionNo, TableNo};
 use common::base::limits::DIFFERENCES_PER_JOB;
 use common::cdc::StaleCause;
 use common::protocol::recovery_task::RewrittenRows;
-use common::protocol::task::{TaskKind, TaskResult};
+use common::protocol::task::TaskKind;
 use common::spec::job::JobPurpose;
 use common::verify::{DifferingRange, RangeResult, RepairResult, TableRange, TableVerdict};
 
@@ -61,11 +62,9 @@ impl Job {
     }
 
     /// Adds the violations of the target's constraints, one result per table, to an assessment.
-    pub(crate) fn record_constraint_scan(&mut self, tables: Vec<TaskResult>) {
-        for (verdict, result) in self.verdicts.iter_mut().zip(tables) {
-            if let TaskResult::Examined(found) = result {
-                verdict.problems.extend(found.problems);
-            }
+    pub(crate) fn record_constraint_scan(&mut self, tables: Vec<Vec<ViolatingRows>>) {
+        for (verdict, violations) in self.verdicts.iter_mut().zip(tables) {
+            verdict.violations = violations;
         }
     }
 
@@ -160,7 +159,7 @@ impl Job {
         let table = self.plan.as_ref()?.tables.get(spec.table.0 as usize)?;
         Some(TableRange {
             table: table.source.full_name(),
-            columns: spec.columns,
+            key: spec.key,
             ranges: spec.ranges,
             keys: Vec::new(),
         })

@@ -423,10 +423,13 @@ impl CutoverWorld {
                 } else {
                     self.database(from).log.len() as u64
                 };
-                Ok(TaskResult::Secured(StartPosition {
-                    position: position(offset),
-                    identity: "here".to_owned(),
-                }))
+                Ok(TaskResult::secured(
+                    StartPosition {
+                        position: position(offset),
+                        identity: "here".to_owned(),
+                    },
+                    None,
+                ))
             }
             TaskKind::Follow { from: start, .. } => {
                 let endless = kind.is_endless();

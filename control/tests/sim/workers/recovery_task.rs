@@ -123,9 +123,11 @@ impl RecoveryTask {
                 ResyncTask::Start {
                     abandoned_lanes, ..
                 } => (abandoned_lanes.as_slice(), vec![0, SPOOL_LANE]),
-                ResyncTask::Seal {
-                    abandoned_lanes, ..
-                } => match self.sync_step(lease)? {
+                ResyncTask::Step {
+                    step,
+                    abandoned_lanes,
+                    ..
+                } => match self.sync_step(lease, *step)? {
                     SyncStep::Hold => (abandoned_lanes.as_slice(), vec![0, SPOOL_LANE]),
                     SyncStep::Seal => (abandoned_lanes.as_slice(), vec![0]),
                     _ => (abandoned_lanes.as_slice(), Vec::new()),
@@ -144,7 +146,8 @@ impl RecoveryTask {
         match task {
             ResyncTask::Start { .. } => start_resync((wire, session, lease), source),
             ResyncTask::Repair(part) => self.repair((wire, session, lease), part, source),
-            ResyncTask::Seal {
+            ResyncTask::Step {
+                step,
                 from,
                 snapshots,
                 has_unique_indexes,
@@ -157,22 +160,21 @@ impl RecoveryTask {
                 resynced
                     .snapshots
                     .retain(|_, _| !bugs.has(Bug::ForgetsSnapshot));
-                self.run_sync_step((wire, session, lease), from, resynced, source)
+                self.run_sync_step((wire, session, lease), *step, from, resynced, source)
             }
         }
     }
 
-    /// Returns the meaning of a `Seal` task. Fails if the job has moved on to another one.
-    fn sync_step(&self, lease: Lease) -> TargetResult<SyncStep> {
-        match self.sync.step {
-            Some((task, step)) if lease.unit == WorkUnit::Task(task) => Ok(step),
-            _ => Err(TargetError::Statement),
-        }
+    /// Returns the step of a task. Fails if the job has moved on to another one.
+    fn sync_step(&self, lease: Lease, step: SyncStep) -> TargetResult<SyncStep> {
+        let is_newest = self.sync.step_task.map(WorkUnit::Task) == Some(lease.unit);
+        is_newest.then_some(step).ok_or(TargetError::Statement)
     }
 
     fn run_sync_step(
         &self,
         (wire, session, lease): (&mut TargetConnection, SessionId, Lease),
+        step: SyncStep,
         from: &StartPosition,
         resynced: Resynced,
         source: &SourceContext,
@@ -181,7 +183,7 @@ impl RecoveryTask {
         let fence = Some(fencing_token(lease)).filter(|_| !bugs.has(Bug::NoResyncFence));
         let end = position(servers.end(wire.now));
         let mut checkpoint = wire.execute(session, |t| t.read_checkpoint(session, from))?;
-        let result = match self.sync_step(lease)? {
+        let result = match self.sync_step(lease, step)? {
             SyncStep::Hold => {
                 servers.confirm(source.pin.server)?;
                 self.sync.resume_tables(&mut checkpoint, end.order);
@@ -206,11 +208,7 @@ impl RecoveryTask {
             }
             // The model has no table definitions.
             SyncStep::Prepare => {
-                return Ok(Some(TaskResult::SecuredLate {
-                    secured: from.clone(),
-                    mark: None,
-                    outdated: Default::default(),
-                }));
+                return Ok(Some(TaskResult::Prepared(Default::default())));
             }
             _ => return Ok(Some(TaskResult::Done)),
         };
@@ -241,13 +239,13 @@ impl RecoveryTask {
         let Some((rows, read_at)) = &self.read else {
             servers.confirm(source.pin.server)?;
             if part.table == TableNo(0) && part.range.is_none() && wire.rng.chance(500) {
-                return Ok(Some(TaskResult::Cut(KeySample {
-                    columns: vec!["id".to_owned()],
-                    bounds: ["40", "80"]
+                return Ok(Some(TaskResult::Cut(KeySample::new(
+                    vec!["id".to_owned()],
+                    ["40", "80"]
                         .map(|id| KeyBound(vec![id.to_owned()]))
                         .into_iter()
                         .collect(),
-                })));
+                ))));
             }
             self.read = Some((servers.read(wire.now, is_in_part), servers.end(wire.now)));
             return Ok(None);

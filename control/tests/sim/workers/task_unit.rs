@@ -265,7 +265,7 @@ impl TaskUnit {
                     position: cdc_task::position(log.servers.end(wire.now)),
                     identity: log.servers.identity(),
                 };
-                TaskResult::SecuredAt(start, Some(log.write_counter(wire.now)))
+                TaskResult::secured(start, Some(log.write_counter(wire.now)))
             }
             TaskKind::Join(_) | TaskKind::Drop { .. } => {
                 unreachable!("this simulation does not alter tables")

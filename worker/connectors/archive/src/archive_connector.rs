@@ -328,7 +328,7 @@ impl ArchiveConnector {
                 changes: backup.changes_since_full(table)?,
             });
         }
-        let runs = match request.key.as_slice() {
+        let runs = match request.key.columns.as_slice() {
             [key] if key == archive::OBJECT_INDEX_KEY => requested_ranges(request),
             _ => return Ok(files),
         };
@@ -422,10 +422,10 @@ impl Connector for ArchiveConnector {
         let bound = |no: usize| KeyBound(vec![(no * parts / buckets).to_string()]);
         Ok(InspectedTable {
             schema: table,
-            key: KeySample {
-                columns: vec![archive::OBJECT_INDEX_KEY.to_owned()],
-                bounds: (1..buckets).map(bound).collect(),
-            },
+            key: KeySample::new(
+                vec![archive::OBJECT_INDEX_KEY.to_owned()],
+                (1..buckets).map(bound).collect(),
+            ),
         })
     }
 

@@ -1,7 +1,6 @@
 //! Reports the tables that a CDC job syncs when writes stop, and what that costs.
 
 use common::plan::preflight_result::Check;
-use common::plan::unlogged_cascades;
 use common::schema::{Engine, TableSchema};
 use common::spec::job::JobSpec;
 
@@ -30,7 +29,7 @@ pub fn check(spec: &JobSpec, planned: &PlannedCatalog<'_>) -> Option<Check> {
         spec,
         catalog.source.engine,
         tables,
-        unlogged_cascades::is_recorded(catalog),
+        catalog.findings.untraced_children.is_some(),
     ) {
         return None;
     }

@@ -91,7 +91,7 @@ fn partition() -> (Lease, Directive, Directive) {
         partition: PartitionNo(0),
         table: TableNo(0),
         class: 0,
-        columns: Vec::new(),
+        key: Default::default(),
         ranges: Vec::new(),
         left_out: false,
     };

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use common::base::id::{JobUid, Millis};
 use common::base::limits;
+use common::cdc::CdcWarning;
 use common::cdc::{ChangeCounts, Checkpoint, Position};
 use connector_base::Connector;
 use connector_base::shared::clock::now_ms;
@@ -105,7 +106,8 @@ impl CdcProgressReporter {
     }
 
     pub fn set_warning(&self, warning: Option<String>) {
-        self.meter.update_cdc(|progress| progress.warning = warning);
+        self.meter
+            .update_cdc(|progress| progress.warning = warning.map(CdcWarning::Retrying));
     }
 }
 

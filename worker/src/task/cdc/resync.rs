@@ -52,11 +52,13 @@ pub async fn run(ctx: &TaskContext, task: ResyncTask) -> Result<TaskResult> {
             if let Some(origin) = &current.source_origin {
                 Box::pin(lineage::check_source(ctx, origin)).await?;
             }
+            Box::pin(lineage::check_resync_target(ctx)).await?;
             let started = Box::pin(start(ctx, &apart)).await?;
             Ok(TaskResult::Recovered(Box::new(started)))
         }
         ResyncTask::Repair(part) => Box::pin(resync_part::run(ctx, part)).await,
-        ResyncTask::Seal {
+        ResyncTask::Step {
+            step,
             from,
             snapshots,
             has_unique_indexes,
@@ -67,28 +69,26 @@ pub async fn run(ctx: &TaskContext, task: ResyncTask) -> Result<TaskResult> {
                 snapshots,
                 has_unique_indexes,
             };
-            Box::pin(run_step(ctx, from, resynced)).await
+            Box::pin(run_step(ctx, step, from, resynced)).await
         }
     }
 }
 
 async fn run_step(
     ctx: &TaskContext,
+    step: SyncStep,
     from: StartPosition,
     resynced: Resynced,
 ) -> Result<TaskResult> {
     let contexts = &ctx.shared.contexts;
     let current = contexts.fetch_current(ctx.lease.job, &ctx.job).await?;
     let (sync, plan) = (current.sync.unwrap_or_default(), ctx.plan()?);
-    let step = match sync.step {
-        Some((task, step)) if ctx.lease.unit == WorkUnit::Task(task) => step,
-        _ => {
-            return Err(Error::transient(
-                Code::Internal,
-                "the table sync is at another step",
-            ));
-        }
-    };
+    if sync.step_task.map(WorkUnit::Task) != Some(ctx.lease.unit) {
+        return Err(Error::transient(
+            Code::Internal,
+            "the table sync is at another step",
+        ));
+    }
     let tables: BTreeSet<TableNo> = (0..plan.tables.len() as u32)
         .map(TableNo)
         .filter(|no| sync.cause(*no).is_some() || sync.restores_all_definitions())
@@ -108,11 +108,7 @@ async fn run_step(
                         .cause(*no)
                         .is_some_and(|it| it != StaleCause::Requested)
             });
-            return Ok(TaskResult::SecuredLate {
-                secured: from,
-                mark: None,
-                outdated,
-            });
+            return Ok(TaskResult::Prepared(outdated));
         }
         SyncStep::Finish => match Box::pin(sync_definitions::finish(ctx, &tables)).await {
             // `repair --schema` reports what remains missing, and must not stop replication.
@@ -243,7 +239,7 @@ async fn suspend_changed_tables(
         checkpoint
             .apart
             .aside
-            .insert(no, TableSuspension { why, gone });
+            .insert(no, TableSuspension::altered(why, gone));
     }
     Ok(())
 }
@@ -445,8 +441,8 @@ async fn seal(
     let mut lanes = checkpoint_rows(ctx, &stored, &mut checkpoint)?;
     lanes.push(baseline);
     lanes.extend(
-        sync.step
-            .map(|(task, _)| (SEALED_SYNC_LANE, task.0.to_string())),
+        sync.step_task
+            .map(|task| (SEALED_SYNC_LANE, task.0.to_string())),
     );
     session.commit(&lanes).await
 }

@@ -33,12 +33,12 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
         let found = ctx
             .meter
             .timed(WaitOn::Source, source.followable()?.log_position(text));
-        return Ok(TaskResult::Secured(found.await?));
+        return Ok(TaskResult::secured(found.await?, None));
     }
     if let Some(since) = ctx.job.spec.since() {
         return incremental_backup::parent_end_position(ctx, since)
             .await
-            .map(TaskResult::Secured);
+            .map(|start| TaskResult::secured(start, None));
     }
     let continuing_job = match (&ctx.job.spec.reload, &ctx.job.spec.chain) {
         (Some(reload), _) => Some(&reload.uid),
@@ -66,15 +66,14 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
         .meter
         .timed(WaitOn::Source, Box::pin(inspecting))
         .await?;
-    let Some(first) = outdated.first() else {
-        return Ok(TaskResult::SecuredAt(start_position, marker));
-    };
-    if ctx.job.spec.reload.is_some() {
+    if let Some(first) = outdated.first()
+        && ctx.job.spec.reload.is_some()
+    {
         let name = ctx.plan()?.table(*first).source.full_name();
         let what = format!("table {name} was altered after its reload was planned");
         return Err(Error::permanent(Code::SchemaDrift, what));
     }
-    Ok(TaskResult::SecuredLate {
+    Ok(TaskResult::Secured {
         secured: start_position,
         mark: marker,
         outdated,

@@ -168,12 +168,6 @@ async fn outcome_of_each(ctx: &TaskContext, units: &[ResolveUnit]) -> Result<Tas
     let target = ctx.target()?;
     let records = target.writable()?.job_records(&ctx.job.uid).await?;
     let ledger: BTreeSet<_> = records.ledger.iter().map(|row| row.partition).collect();
-    let outcomes = units.iter().map(|unit| {
-        let committed = u32::from(ledger.contains(&unit.partition));
-        TaskResult::Resolved {
-            committed,
-            rolled_back: 1 - committed,
-        }
-    });
-    Ok(TaskResult::Batch(outcomes.collect()))
+    let outcomes = units.iter().map(|unit| ledger.contains(&unit.partition));
+    Ok(TaskResult::Committed(outcomes.collect()))
 }

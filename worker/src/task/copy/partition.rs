@@ -261,7 +261,7 @@ pub(super) fn read_request(
     spec: PartitionSpec,
 ) -> Result<ReadRequest> {
     let condition = row_scope::source_condition(ctx, &row_scope::table_scope(ctx, table)?);
-    let mut request = ReadRequest::source(table, spec.columns, spec.ranges).matching(condition);
+    let mut request = ReadRequest::source(table, spec.key, spec.ranges).matching(condition);
     request.binary = table.binary;
     request.portion = read_ahead::batch_size(ctx);
     request.room = MemoryReservation::for_rows_of(&table.source);

@@ -39,13 +39,10 @@ pub async fn run(ctx: &TaskContext, before: Option<WriteCounters>) -> Result<Tas
 pub async fn probe(ctx: &TaskContext, table: TableNo, before: WriteCounters) -> Result<TaskResult> {
     let is_busy = ctx.source()?.mark().await?.as_ref() != Some(&before);
     let horizon = Box::pin(changed_rows::target_horizon(ctx, table, &before, is_busy)).await?;
-    let found = TaskResult::Settled(if is_busy {
+    let found = if is_busy {
         WriteDetectionResult::Unknown
     } else {
         WriteDetectionResult::Unmoved
-    });
-    Ok(match horizon {
-        Some(horizon) => TaskResult::Batch(vec![found, TaskResult::Noted(vec![horizon.0])]),
-        None => found,
-    })
+    };
+    Ok(TaskResult::Probed(found, horizon))
 }

@@ -8,8 +8,8 @@ use async_trait::async_trait;
 use common::base::error_code::Code;
 use common::cdc::FollowMode;
 use common::plan::TablePlan;
-use common::plan::page_ranges::PageGuard;
 use common::row::batch::RowBatch;
+use common::schema::RangeKind;
 use common::spec::transform_rules::{Mask, TableRule};
 use common::transform::{NotNullRemedy, Transform};
 use connector_base::{Connector, Error, ReadRequest, Result, SourceReader};
@@ -94,8 +94,8 @@ pub fn read_for_copy<F: Fn((u64, u64)) + Send + 'static>(
     left_out: F,
 ) -> Result<impl Future<Output = Result<Box<dyn SourceReader>>> + use<F>> {
     let source = ctx.source()?;
-    let snapshot = match PageGuard::from_key_columns(&request.key) {
-        Some(PageGuard::Snapshot) => Some(ctx.shared.snapshots.for_job(ctx.lease.job)?),
+    let snapshot = match request.key.kind {
+        RangeKind::SnapshotPages => Some(ctx.shared.snapshots.for_job(ctx.lease.job)?),
         _ => ctx.snapshot()?,
     };
     Ok(async move {

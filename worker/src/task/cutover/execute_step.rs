@@ -237,10 +237,10 @@ async fn install_blocks(ctx: &TaskContext, step: &CutoverTask) -> Result<Install
         Box::pin(shard_sequences::interleave(ctx, &plan, step.to)).await?;
     }
     Box::pin(extension_data::prepare_cutover(ctx, step)).await?;
-    let unrelated_tables = Box::pin(unrelated_tables::list(ctx, step, &old, &new)).await?;
+    let unrelated = Box::pin(unrelated_tables::list(ctx, step, &old, &new)).await?;
     Ok(InstalledBlocks {
         blocked_ms: u64::try_from(blocked.as_millis()).unwrap_or(u64::MAX),
-        unrelated_tables,
+        unrelated,
     })
 }
 

@@ -129,8 +129,7 @@ impl LateChanges {
                 ));
             };
             let (source, target) = (ctx.source()?, ctx.target()?);
-            let from =
-                ReadRequest::source(table, Vec::new(), Vec::new()).matching(Some(from.sql(None)));
+            let from = ReadRequest::whole_source(table).matching(Some(from.sql(None)));
             let to = ReadRequest::target(table).matching(Some(to.sql(None)));
             let (at_source, at_target) =
                 tokio::try_join!(source.count_rows(from), target.count_rows(to))?;

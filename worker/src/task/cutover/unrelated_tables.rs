@@ -4,10 +4,9 @@ use std::collections::BTreeSet;
 
 use common::cutover::block_scope::table_on_side;
 use common::cutover::translated_schema::can_translate_schema;
-use common::cutover::{CutoverTask, reverse_replication_plan};
+use common::cutover::{CutoverTask, UnrelatedObjects, reverse_replication_plan};
 use common::plan::naming;
 use common::schema::TableSchema;
-use common::spec::group::database_schemas;
 use connector_base::Result;
 
 use super::endpoint::CutoverEndpoint;
@@ -15,20 +14,15 @@ use super::prechecks;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::schema::retained_tables;
 
-/// Returns the entries of `InstalledBlocks::unrelated_tables`.
 pub(super) async fn list(
     ctx: &TaskContext,
     step: &CutoverTask,
     old: &CutoverEndpoint,
     new: &CutoverEndpoint,
-) -> Result<Vec<String>> {
+) -> Result<UnrelatedObjects> {
     let (spec, plan) = (&ctx.job.spec, ctx.plan()?);
     let databases = unrelated_databases(ctx, old, new).await?;
-    let mut unrelated_tables = Vec::from_iter(
-        databases
-            .iter()
-            .map(|it| database_schemas::unrelated_entry(it)),
-    );
+    let mut unrelated = UnrelatedObjects::default();
     if reverse_replication_plan::can_mirror_schema(spec, plan) || can_translate_schema(spec, plan) {
         let (from, to) = (plan.source.engine, plan.target.engine);
         let mut tables =
@@ -50,17 +44,18 @@ pub(super) async fn list(
                 .filter(|it| retained.contains(&it.full_name()))
             {
                 let recorded = retained_tables::record(&*new.connector, table).await?;
-                unrelated_tables.extend(recorded.map(|it| it.to_entry()));
+                unrelated.retained_tables.extend(recorded);
             }
         }
-        unrelated_tables.extend(chosen);
+        unrelated.tables.extend(chosen);
     }
     if prechecks::needs_reverse(ctx, step) {
-        for column in prechecks::find_target_only_columns(old, new).await? {
-            unrelated_tables.push(column.to_entry());
-        }
+        unrelated.columns = prechecks::find_target_only_columns(old, new).await?;
     }
-    Ok(unrelated_tables)
+    Ok(UnrelatedObjects {
+        databases,
+        ..unrelated
+    })
 }
 
 /// If databases are the job's schemas, returns those that only the new side has.

@@ -9,9 +9,10 @@ use common::base::error_code::Code;
 use common::cdc::FollowMode;
 use common::cdc::foreign_key_cascade::{cascading_clause, reached_from_outside, reached_through};
 use common::engine::mapping::indexes_and_keys::unsupported_foreign_key_reason;
-use common::plan::foreign_keys::{CutoverKeys, ParentSet};
+use common::plan::foreign_keys::ParentSet;
 use common::plan::preflight_result::{Check, CheckScope};
-use common::plan::{Plan, mapping, naming, unlogged_cascades};
+use common::plan::{Plan, mapping, naming};
+use common::schema::CutoverKeys;
 use common::schema::inventory::{Consequence, Item, Reason};
 use common::schema::table_index::TableIndex;
 use common::schema::{
@@ -136,7 +137,7 @@ pub fn check_outside_cascades(spec: &JobSpec, catalog: &Catalog) -> Option<Check
     let Some(CdcAvailability::Unusable(failure)) = &catalog.log else {
         return None;
     };
-    (spec.follow == FollowMode::Auto && unlogged_cascades::is_recorded(catalog)).then(|| {
+    (spec.follow == FollowMode::Auto && catalog.findings.untraced_children.is_some()).then(|| {
         Check::warning(
             "outside-cascades",
             CheckScope::Source,
@@ -153,7 +154,7 @@ fn check_chain(spec: &JobSpec, catalog: &Catalog) -> Option<Check> {
     let tables = Vec::from_iter(catalog.tables.iter().map(|it| &it.schema));
     let names = Vec::from_iter(reached_from_outside(&tables));
     let applies = matches!(spec.chain, None | Some(BackupChainRole::Begins))
-        && unlogged_cascades::is_recorded(catalog);
+        && catalog.findings.untraced_children.is_some();
     (applies && !names.is_empty()).then(|| {
         let found = format!("unlogged cascades from outside the backup reach {}", format_name_list(&names));
         Check::warning("outside-parents", CheckScope::Source, Code::CheckFound, found)

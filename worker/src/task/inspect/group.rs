@@ -2,7 +2,6 @@
 
 use common::cutover::{CutoverTask, Side};
 use common::plan::preflight_result::Check;
-use common::plan::scope::unrelated_databases;
 use common::schema::Catalog;
 use common::spec::group::GroupKind;
 use common::spec::job::{FollowMode, JobSpec};
@@ -37,7 +36,7 @@ pub async fn record_unrelated_databases(ctx: &TaskContext, catalog: &mut Catalog
         && spec.follow == FollowMode::Live
     {
         let names = databases::list(&spec.target, selection, &ctx.shared.secrets).await?;
-        unrelated_databases::record(catalog, names);
+        catalog.findings.unrelated_databases = names;
     }
     Ok(())
 }

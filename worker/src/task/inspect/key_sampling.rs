@@ -44,7 +44,7 @@ async fn with_heap_layout(
         && let Some(heap) = source.heap_layout(&table).await?
         && !needs_own_snapshot(source, &table.schema, spec).await?
     {
-        heap.attach_to(&mut table.key);
+        table.key.heap = Some(heap);
     }
     Ok(table)
 }

@@ -4,7 +4,7 @@
 use common::base::error_code::{Code, Failure};
 use common::cdc::lineage::SourceOrigin;
 use common::plan::naming;
-use common::schema::TableSchema;
+use common::schema::{TableRef, TableSchema};
 use common::spec::job::{JobPurpose, RewritePreview};
 use connector_base::{Error, Result};
 
@@ -58,7 +58,26 @@ pub async fn check_new_job(ctx: &TaskContext, tables: &[TableSchema]) -> Result<
         )
     };
     let names = Vec::from_iter(tables.iter().map(names));
-    let found = overwrite_after_cutover::find_cutover(&*source, &*target, spec, &names).await?;
+    refuse_active_target(ctx, &names).await
+}
+
+/// Fails if another job has made the target active, which may have happened since this job began.
+pub async fn check_resync_target(ctx: &TaskContext) -> Result<()> {
+    let spec = &ctx.job.spec;
+    // A shared table has rows of several jobs, and so has the write block of a server group.
+    if !spec.loads_live_database() || spec.shares_tables() || spec.moves_server() {
+        return Ok(());
+    }
+    let tables = ctx.plan()?.tables.iter();
+    let names = tables.map(|table| (table.source.place(), table.target.place()));
+    refuse_active_target(ctx, &Vec::from_iter(names)).await
+}
+
+async fn refuse_active_target(ctx: &TaskContext, names: &[(TableRef, TableRef)]) -> Result<()> {
+    let (source, target, job) = (ctx.source()?, ctx.target()?, &ctx.job);
+    let found =
+        overwrite_after_cutover::find_cutover(&*source, &*target, &job.spec, Some(&job.uid), names)
+            .await?;
     // Table-level privileges must suffice for a repair, although they hide write blocks.
     let refusal = preflight::blocking_error(found.as_slice());
     refusal

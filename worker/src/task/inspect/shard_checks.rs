@@ -260,7 +260,7 @@ async fn check_placement(
         let others = table
             .source_predicate(plan.source.engine)
             .map(|own| format!("NOT {}", own.sql(None)));
-        let request = ReadRequest::source(&table, Vec::new(), Vec::new()).matching(others);
+        let request = ReadRequest::whole_source(&table).matching(others);
         if let Some(rows @ 1..) = source.count_rows(request).await? {
             misplaced.push(format!(
                 "{} ({})",
@@ -357,11 +357,11 @@ async fn sample_shards(
     {
         let spaced = (0..=bounds.len()).step_by(bounds.len() / SAMPLED_RANGES_MAX + 1);
         parts = spaced.map(|at| vec![bounds.range(at)]).collect();
-        request.key.clone_from(columns);
+        request.key.columns.clone_from(columns);
     }
     request.table.columns.retain(|it| {
         it.name == key.name
-            || request.key.contains(&it.name)
+            || request.key.columns.contains(&it.name)
             || table.source.primary_key.contains(&it.name)
     });
     let compile = |shard| Expression::compile(&map.row_filter(shard, key)?, &request.table);

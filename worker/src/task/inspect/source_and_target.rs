@@ -10,8 +10,9 @@ use common::base::fault_injection::Fault;
 use common::base::remedy::{Remedy, StepKind};
 use common::cdc::FollowMode;
 use common::plan::preflight_result::Check;
-use common::plan::{build_plan, mapping, naming, unlogged_cascades};
+use common::plan::{build_plan, mapping, naming};
 use common::protocol::task::TaskResult;
+use common::schema::InspectionFindings;
 use common::schema::inventory::{Inventory, Item};
 use common::schema::restricted_objects::has_large_objects;
 use common::schema::{
@@ -539,7 +540,13 @@ impl InspectedPair {
     fn into_catalog(self, sampled: SampledSource) -> Catalog {
         let mut notes = self.notes;
         notes.extend(self.target_notes);
-        let mut catalog = Catalog {
+        let children = sampled
+            .omits_cascades
+            .then(|| self.keys.cascaded.unwrap_or_default());
+        notes.extend(children.iter().flatten().map(|child| {
+            format!("the change log omits cascades to {child} from a table outside the job")
+        }));
+        Catalog {
             log: sampled.log,
             there: self.existing,
             source: self.at_source.facts,
@@ -549,19 +556,13 @@ impl InspectedPair {
             mark: self.at_source.mark,
             notes,
             servers: None,
-        };
-        self.inventory.record(&mut catalog);
-        if sampled.omits_cascades {
-            let children = self.keys.cascaded.unwrap_or_default();
-            catalog.notes.extend(children.iter().map(|child| {
-                format!("the change log omits cascades to {child} from a table outside the job")
-            }));
-            unlogged_cascades::record(&mut catalog, children);
+            findings: InspectionFindings {
+                inventory: self.inventory,
+                untraced_children: children.map(FromIterator::from_iter),
+                cutover_keys: self.keys.at_cutover,
+                ..InspectionFindings::default()
+            },
         }
-        if let Some(keys) = self.keys.at_cutover {
-            keys.record(&mut catalog);
-        }
-        catalog
     }
 }
 

@@ -29,7 +29,7 @@ pub async fn update_at_completion(
     let spec = &ctx.job.spec;
     // During continuous CDC, users may add objects to the tables that the job has created.
     let may_have_objects =
-        !spec.makes_tables() || spec.follow == FollowMode::Live || !spec.sequence_ties().is_empty();
+        !spec.makes_tables() || spec.follow == FollowMode::Live || !spec.sequences.is_empty();
     if !spec.loads_live_database() || !may_have_objects {
         return Ok(Vec::new());
     }

@@ -83,8 +83,7 @@ pub async fn advance(ctx: &TaskContext, plan: &Plan, side: Side) -> Result<()> {
     } else {
         (&source, Role::Source)
     };
-    if ctx.job.spec.sequence_ties().is_empty() && database.sequences(role, false).await?.is_empty()
-    {
+    if ctx.job.spec.sequences.is_empty() && database.sequences(role, false).await?.is_empty() {
         return Ok(());
     }
     let (own, _, advances) = find_advances((&*source, &*target), plan, &ctx.job.spec, side).await?;

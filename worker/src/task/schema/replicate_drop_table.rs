@@ -70,7 +70,7 @@ pub async fn unlink_old_copies(
         let is_gone = unreplicated
             .aside
             .get(&TableNo(no))
-            .is_some_and(|entry| entry.gone);
+            .is_some_and(|entry| entry.is_gone());
         if !is_gone || unreplicated.newcomers.contains(&table.source.full_name()) {
             current.push(table.target.clone());
         } else if unlinks_dropped_table(&ctx.job.spec, table) {

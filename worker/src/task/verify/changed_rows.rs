@@ -47,8 +47,7 @@ pub async fn target_horizon(
         return Ok(None);
     }
     if is_source_busy {
-        let no_rows =
-            ReadRequest::source(&table, Vec::new(), Vec::new()).matching(Some("false".to_owned()));
+        let no_rows = ReadRequest::whole_source(&table).matching(Some("false".to_owned()));
         let trial = at_source
             .scan_versions(Role::Source, source_horizon, &no_rows)
             .await;

@@ -52,7 +52,7 @@ pub async fn run(
     };
     let table = altered.map_or_else(|| ctx.table(no), Ok)?;
     let is_whole = part.is_none();
-    let (columns, ranges) = part.map_or_else(Default::default, |part| (part.columns, part.ranges));
+    let (columns, ranges) = part.map_or_else(Default::default, |part| (part.key, part.ranges));
     let range = RangeReader::new(ctx, table, columns, ranges, None)?;
     // A cutover verifies only small tables.
     if !writes_blocked
@@ -97,7 +97,7 @@ async fn narrow_or_split(
     // Key ranges keep the scans short, whereas each hash slice would scan the whole table.
     if split
         .as_ref()
-        .is_none_or(|it| is_hash_split(table, &it.columns))
+        .is_none_or(|it| is_hash_split(table, it.columns()))
         && !range.is_hash_slice()
         && let Some(compared) = Box::pin(compare_changed_rows(range, no, at)).await?
     {

@@ -220,10 +220,7 @@ impl ViewReader<'_> {
     async fn read(&self, relation: &ComparedRelation, side: MonitoredSide) -> Result<ViewDigest> {
         let (ctx, table) = (self.ctx, &relation.plan);
         let (connector, mut request) = match side {
-            MonitoredSide::Source => (
-                ctx.source()?,
-                ReadRequest::source(table, Vec::new(), Vec::new()),
-            ),
+            MonitoredSide::Source => (ctx.source()?, ReadRequest::whole_source(table)),
             MonitoredSide::Target => (ctx.target()?, ReadRequest::target(table)),
         };
         request.portion = ctx.throttle.batch_size.clone();

@@ -463,7 +463,7 @@ impl ModifiedRows {
             )
         };
         let plan = tables.get(no.0 as usize).cloned().ok_or_else(missing)?;
-        let range = RangeReader::new(ctx, plan.clone(), Vec::new(), Vec::new(), None)?;
+        let range = RangeReader::whole_table(ctx, plan.clone())?;
         let lists_deletes = is_eligible(ctx.plan()?, &ctx.job.spec, &plan);
         Ok(ModifiedRows {
             deleted: Vec::new(),

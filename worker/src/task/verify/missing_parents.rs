@@ -353,7 +353,7 @@ impl TargetKey<'_> {
         spec: &JobSpec,
     ) -> Result<Option<String>> {
         let (key, request) = (self.key, self.orphans(plan, spec));
-        let condition = request.row_condition().unwrap_or_default().to_owned();
+        let condition = request.condition.as_deref().unwrap_or_default().to_owned();
         let Some(count @ 1..) = target.count_rows(request).await? else {
             return Ok(None);
         };

@@ -19,21 +19,15 @@ pub type SourceNulls = BTreeMap<TableNo, Vec<u64>>;
 pub fn count_request(plan: &Plan, table: &TablePlan) -> ReadRequest {
     ReadRequest {
         counted: plan.strategy.checks_columns,
-        ..ReadRequest::source(table, Vec::new(), Vec::new())
+        ..ReadRequest::whole_source(table)
     }
 }
 
 /// Adds the counts, if there are any, to the result of their task.
 pub fn attach(plan: &Plan, result: TaskResult, nulls: &SourceNulls) -> TaskResult {
-    if nulls.values().all(Vec::is_empty) {
-        return result;
-    }
-    let tables = (0u32..).map(TableNo).zip(&plan.tables);
-    let digests = tables.map(|(no, table)| match nulls.get(&no) {
-        Some(nulls) if !nulls.is_empty() => TaskResult::Digested(table.source_null_digest(nulls)),
-        _ => TaskResult::Done,
-    });
-    TaskResult::Batch(vec![TaskResult::Batch(digests.collect()), result])
+    let counted = nulls.iter().filter(|(_, nulls)| !nulls.is_empty());
+    let digests = counted.map(|(no, nulls)| (*no, plan.table(*no).source_null_digest(nulls)));
+    result.with_findings(|findings| findings.source_nulls.extend(digests))
 }
 
 /// Counts tables in a snapshot. Of a table whose columns have been renamed or dropped since, only

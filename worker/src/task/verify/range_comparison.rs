@@ -41,12 +41,12 @@ pub async fn run(
     if ctx.job.spec.purpose == JobPurpose::Assess {
         return Box::pin(value_scan::run(ctx, &table, spec)).await;
     }
-    if spec.columns.is_empty()
+    if spec.key.columns.is_empty()
         && let Some(split) = table_split::split_large_table(ctx, &table).await?
     {
         return Ok(TaskResult::Cut(split));
     }
-    let range = RangeReader::new(ctx, table, spec.columns, spec.ranges, rows_per_second)?;
+    let range = RangeReader::new(ctx, table, spec.key, spec.ranges, rows_per_second)?;
     Box::pin(range.check_placement()).await?;
     // A repair cannot write generated columns.
     let is_verification = matches!(ctx.job.spec.purpose, JobPurpose::Verify(_));

@@ -37,13 +37,13 @@ pub async fn run(ctx: &TaskContext, count: CountRows) -> Result<TaskResult> {
         ));
     };
     let table = ctx.table(count.table)?;
-    let request = ReadRequest::source(&table, spec.columns.clone(), spec.ranges.clone());
+    let request = ReadRequest::source(&table, spec.key.clone(), spec.ranges.clone());
     let source = check(ctx, MonitoredSide::Source, request, count.source_rows);
     let target = async {
         let Some(rows_read) = count.target_rows else {
             return Ok(true);
         };
-        let request = target_read_request(ctx, &table, &spec.columns, &spec.ranges);
+        let request = target_read_request(ctx, &table, &spec.key, &spec.ranges);
         check(ctx, MonitoredSide::Target, request, rows_read)
             .await
             .map_err(Error::of_target)
@@ -52,11 +52,11 @@ pub async fn run(ctx: &TaskContext, count: CountRows) -> Result<TaskResult> {
     if !has_all_rows && replaces_target_counts(ctx, &table) {
         // Only a counted read tells a concurrent write from a lost row.
         for range in spec.ranges {
-            let columns = spec.columns.clone();
+            let key = spec.key.clone();
             let reader = Box::new(RangeReader::new(
                 ctx,
                 table.clone(),
-                columns,
+                key,
                 vec![range],
                 None,
             )?);

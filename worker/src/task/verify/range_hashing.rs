@@ -12,6 +12,7 @@ use common::plan::scope::TableScope;
 use common::row::batch::RowBatch;
 use common::row::digest::{Digest, RowHasher};
 use common::schema::{CanonicalType, CellForm, Column, Engine, KeyBound, KeyRange};
+use common::schema::{RangeKey, RangeKind};
 use common::spec::job::{JobPurpose, JobSpec};
 use common::throttle::MonitoredSide;
 use common::transform::OriginalValues;
@@ -56,7 +57,7 @@ pub(crate) struct RangeReader<'a> {
     pub table: TablePlan,
     /// Rows that are known to be outside this scope are not read.
     pub scope: TableScope,
-    columns: Vec<String>,
+    range_key: RangeKey,
     ranges: Vec<KeyRange>,
     key: Vec<String>,
     /// SQL conditions that limit the source and the target to the same keys.
@@ -71,7 +72,7 @@ pub(crate) struct RangeReader<'a> {
     /// The snapshot in which the source is read instead of its current rows.
     pub snapshot: Option<Arc<dyn Snapshot>>,
     /// If not empty, the source's rows are these columns' ranges in the job's snapshot.
-    pub snapshot_parts: Vec<(Vec<String>, Vec<KeyRange>)>,
+    pub snapshot_parts: Vec<(RangeKey, Vec<KeyRange>)>,
     /// Receives the digest of each source read, as the copy computes it.
     pub source_digests: Option<Arc<Mutex<Vec<Digest>>>>,
     pub target_hashing: TargetHashing,
@@ -82,10 +83,14 @@ pub(crate) struct RangeReader<'a> {
 }
 
 impl<'a> RangeReader<'a> {
+    pub fn whole_table(ctx: &'a TaskContext, table: TablePlan) -> Result<RangeReader<'a>> {
+        RangeReader::new(ctx, table, RangeKey::default(), Vec::new(), None)
+    }
+
     pub fn new(
         ctx: &'a TaskContext,
         table: TablePlan,
-        columns: Vec<String>,
+        range_key: RangeKey,
         ranges: Vec<KeyRange>,
         rows_per_second: Option<u64>,
     ) -> Result<RangeReader<'a>> {
@@ -94,7 +99,7 @@ impl<'a> RangeReader<'a> {
             ctx,
             scope: row_scope::table_scope(ctx, &table)?,
             table,
-            columns,
+            range_key,
             ranges,
             key,
             key_conditions: None,
@@ -159,7 +164,7 @@ impl<'a> RangeReader<'a> {
     }
 
     pub fn is_hash_slice(&self) -> bool {
-        split::is_hash_split(&self.table, &self.columns)
+        split::is_hash_split(&self.table, &self.range_key.columns)
     }
 
     /// Estimates the size of `rows` rows in bytes from the source's statistics.
@@ -171,17 +176,25 @@ impl<'a> RangeReader<'a> {
     pub(super) fn unfiltered_request(&self, end: MonitoredSide) -> ReadRequest {
         let mut request = match end {
             MonitoredSide::Source => {
-                ReadRequest::source(&self.table, self.columns.clone(), self.ranges.clone())
+                ReadRequest::source(&self.table, self.range_key.clone(), self.ranges.clone())
             }
             MonitoredSide::Target => {
-                target_read_request(self.ctx, &self.table, &self.columns, &self.ranges)
+                target_read_request(self.ctx, &self.table, &self.range_key, &self.ranges)
             }
         };
         let spec = &self.ctx.job.spec;
-        if let Some(slices) =
-            split::slice_conditions(spec, &self.table, end, &self.columns, &self.ranges)
-        {
-            (request.key, request.ranges) = (vec![split::CONDITION_KEY.to_owned()], slices);
+        if let Some(slices) = split::slice_conditions(
+            spec,
+            &self.table,
+            end,
+            &self.range_key.columns,
+            &self.ranges,
+        ) {
+            request.key = RangeKey {
+                columns: Vec::new(),
+                kind: RangeKind::Conditions,
+            };
+            request.ranges = slices;
         }
         request
     }
@@ -247,8 +260,8 @@ impl<'a> RangeReader<'a> {
             let reader = snapshot.read(request).await?;
             return Ok(transforming_reader::with_rules(reader, transform, left_out));
         }
-        if let Some((columns, ranges)) = self.snapshot_parts.get(part).cloned() {
-            let mut partition = ReadRequest::source(&self.table, columns, ranges)
+        if let Some((key, ranges)) = self.snapshot_parts.get(part).cloned() {
+            let mut partition = ReadRequest::source(&self.table, key, ranges)
                 .matching(row_scope::source_condition(self.ctx, &self.scope));
             (partition.portion, partition.room) = (request.portion, request.room);
             let opening =
@@ -500,15 +513,22 @@ fn target_name(table: &TablePlan, name: &str) -> String {
 pub(crate) fn target_read_request(
     ctx: &TaskContext,
     table: &TablePlan,
-    columns: &[String],
+    key: &RangeKey,
     ranges: &[KeyRange],
 ) -> ReadRequest {
     let spec = &ctx.job.spec;
     let engines = (spec.source.engine(), spec.target.engine());
     let mut request = ReadRequest::target(table);
     request.losses = former_source_losses(spec, table);
-    let names = columns.iter().map(|name| target_name(table, name));
-    request.key = names.collect();
+    let columns = &key.columns;
+    request.key = RangeKey {
+        columns: Vec::from_iter(columns.iter().map(|name| target_name(table, name))),
+        kind: key.kind,
+    };
+    if key.kind != RangeKind::Values {
+        request.ranges = ranges.to_vec();
+        return request;
+    }
     let convert = |(column, literal): (&String, &String)| {
         split::translate_bound(spec, table, column, literal)
             .unwrap_or_else(|| convert_bound(literal, engines))

@@ -145,7 +145,7 @@ async fn confirm_in_snapshot(
     let mut range = range.clone();
     if !former_keys.is_empty() {
         // A former key may lie in another range, and may have been used again.
-        range = RangeReader::new(range.ctx, range.table.clone(), Vec::new(), Vec::new(), None)?;
+        range = RangeReader::whole_table(range.ctx, range.table.clone())?;
         is_exact = false;
     }
     range.snapshot = Some(Arc::clone(&held.snapshot));

@@ -253,6 +253,7 @@ pub fn replan(ctx: &TaskContext, mut seen: Inspection) -> Result<(Plan, JobSpec)
         there: None,
         notes: Vec::new(),
         servers: None,
+        findings: Default::default(),
     };
     let spec = &plan::with_applicable_rules(spec, &catalog);
     let own = with_existing_tables(plan, spec, &catalog);

@@ -8,6 +8,7 @@ use common::engine::archive::PARTITION_INDEX_KEY;
 use common::plan::{PartitionSpec, TablePlan};
 use common::protocol::task::{self, TargetRangeScan, TaskResult};
 use common::row::digest::Digest;
+use common::schema::RangeKey;
 use common::schema::{KeyBound, KeyRange, KeySample, TableSchema};
 use common::throttle::MonitoredSide;
 use connector_base::{Error, MemoryReservation, ReadRequest, Result};
@@ -54,21 +55,21 @@ pub async fn run(
     part: DigestScope,
 ) -> Result<TaskResult> {
     let table = ctx.table(table)?;
-    let in_ranges = |columns: Vec<String>, ranges: Vec<KeyRange>| {
+    let in_ranges = |key: RangeKey, ranges: Vec<KeyRange>| {
         if at_source {
-            ReadRequest::source(&table, columns, ranges)
+            ReadRequest::source(&table, key, ranges)
         } else {
-            target_read_request(ctx, &table, &columns, &ranges)
+            target_read_request(ctx, &table, &key, &ranges)
         }
     };
     let request = match part {
-        DigestScope::Ranges(Some(spec)) => in_ranges(spec.columns, spec.ranges),
-        DigestScope::Ranges(None) => in_ranges(Vec::new(), Vec::new()),
+        DigestScope::Ranges(Some(spec)) => in_ranges(spec.key, spec.ranges),
+        DigestScope::Ranges(None) => in_ranges(RangeKey::default(), Vec::new()),
         DigestScope::Partitions(part) => {
             let number = |no: PartitionNo| Some(KeyBound(vec![no.0.to_string()]));
             let (from, until) = (number(part.first), number(part.end));
             in_ranges(
-                vec![PARTITION_INDEX_KEY.to_owned()],
+                RangeKey::values(vec![PARTITION_INDEX_KEY.to_owned()]),
                 vec![KeyRange { from, until }],
             )
         }
@@ -81,8 +82,8 @@ pub async fn run(
             }
             ReadRequest::target(&table)
         }
-        DigestScope::TargetRanges(TargetRangeScan::Range { columns, range }, _) => ReadRequest {
-            key: columns,
+        DigestScope::TargetRanges(TargetRangeScan::Range { key, range }, _) => ReadRequest {
+            key,
             ranges: vec![range],
             ..ReadRequest::target(&table)
         },
@@ -99,9 +100,7 @@ pub async fn run(
     if at_source || nulls.rows == 0 || !ctx.plan()?.strategy.checks_columns {
         return Ok(TaskResult::Digested(digest));
     }
-    Ok(TaskResult::Batch(
-        [nulls, digest].map(TaskResult::Digested).into(),
-    ))
+    Ok(TaskResult::Digested(digest).with_findings(|findings| findings.target_nulls = Some(nulls)))
 }
 
 /// Samples bounds that split the target table into about `parts` ranges.

@@ -169,7 +169,7 @@ pub async fn inspection_and_reads_leave_nothing_behind(backend: &dyn TestBackend
         source: sampled.expect("sampled").schema,
         ..case.table().clone()
     };
-    let request = connector_base::ReadRequest::source(&plan, Vec::new(), Vec::new());
+    let request = connector_base::ReadRequest::whole_source(&plan);
     let mut reader = case.target.read(request).await.expect("opened");
     reader.next().await.expect("read").expect("rows");
     drop(reader);

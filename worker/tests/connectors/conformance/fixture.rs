@@ -132,7 +132,7 @@ impl<'a> ConformanceFixture<'a> {
 
     /// Loads all source rows into a writer on which `begin` has been called.
     pub async fn load(&self, writer: &mut dyn TargetWriter) -> Result<LoadSummary> {
-        let request = ReadRequest::source(self.table(), Vec::new(), Vec::new());
+        let request = ReadRequest::whole_source(self.table());
         job_steps::load(self.source.as_ref(), self.table(), request, writer).await
     }
 

@@ -14,6 +14,7 @@ use common::protocol::task::TaskKind;
 use common::row::batch::DigestColumn;
 use common::row::digest::{Digest, RowHasher};
 use common::schema::Catalog;
+use common::schema::RangeKey;
 use common::spec::job::{Endpoint, JobSpec};
 use connector_base::shared::connection::secrets::Secrets;
 use connector_base::{
@@ -62,6 +63,7 @@ pub async fn plan_test_job(source: &dyn Connector, target: &dyn Connector, spec:
         there: None,
         notes: from.notes,
         servers: None,
+        findings: Default::default(),
     };
     build_plan(catalog, spec, 7, 2).expect("a plan")
 }
@@ -166,7 +168,7 @@ pub async fn target_digest(target: &dyn Connector, table: &TablePlan) -> Digest 
 
 /// Computes the digest of a source table.
 pub async fn source_digest(source: &dyn Connector, table: &TablePlan) -> Digest {
-    let request = ReadRequest::source(table, Vec::new(), Vec::new());
+    let request = ReadRequest::whole_source(table);
     digest(source, table, request).await
 }
 
@@ -207,10 +209,10 @@ pub async fn copy(spec: &JobSpec) -> CopySummary {
                 partition: PartitionNo(partition),
                 table: TableNo(no),
                 class,
-                columns: match &table.split {
-                    TableSplit::Bucketed { columns, .. } => columns.clone(),
+                key: match &table.split {
+                    TableSplit::Bucketed { columns, .. } => RangeKey::values(columns.clone()),
                     TableSplit::Hashed(hash) => hash.to_key(),
-                    _ => Vec::new(),
+                    _ => RangeKey::default(),
                 },
                 ranges: buckets.iter().map(|b| table.split.range(*b)).collect(),
                 left_out: false,
@@ -241,7 +243,7 @@ async fn copy_partition(
         writer.begin(None).await.expect("begun"),
         RecoveryOutcome::Absent
     );
-    let request = ReadRequest::source(table, spec.columns.clone(), spec.ranges.clone());
+    let request = ReadRequest::source(table, spec.key.clone(), spec.ranges.clone());
     let loaded = load(source, table, request, writer.as_mut()).await;
     let loaded = loaded.unwrap_or_else(|error| panic!("{name}: {error}"));
     writer.prepare(loaded).await.expect("prepared");

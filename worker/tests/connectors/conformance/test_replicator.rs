@@ -39,7 +39,7 @@ impl<'a> CdcPair<'a> {
             .expect("the start position should be established");
         for (no, table) in (0u32..).zip(&case.plan.tables) {
             meanwhile(&case).await;
-            let mut request = ReadRequest::source(table, Vec::new(), Vec::new());
+            let mut request = ReadRequest::whole_source(table);
             request.pinned = table.change_key().is_empty();
             let txn = job_steps::txn(&case.job, no, 1);
             let writer = case.writable().writer(txn, table.clone()).await;

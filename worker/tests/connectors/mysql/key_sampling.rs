@@ -93,11 +93,7 @@ async fn largest_bucket_percent(
     let mut counts = Vec::new();
     for bucket in 0..=key.bounds.len() {
         let ranges = vec![key.bounds.range(bucket)];
-        counts.push(
-            digest_ranges(source, table, &key.columns, ranges)
-                .await
-                .rows,
-        );
+        counts.push(digest_ranges(source, table, &key.key, ranges).await.rows);
     }
     assert_eq!(counts.iter().sum::<u64>(), ROWS);
     counts.iter().max().expect("a bucket") * u64::from(BUCKETS) * 100 / ROWS
@@ -128,7 +124,7 @@ async fn assert_shapes_split_evenly(port: u16, has_uuid_type: bool) {
             "{columns}: largest bucket {largest} %, {scanned} rows scanned, {trips} round trips"
         );
         println!("{result}");
-        if largest > 130 || scanned > ROWS / 8 || trips > 40 || key.columns[0] != "a" {
+        if largest > 130 || scanned > ROWS / 8 || trips > 40 || key.columns()[0] != "a" {
             failures.push(result);
         }
     }
@@ -179,7 +175,7 @@ async fn assert_hashes_agree(port: u16, uuid_type: &str) {
     .await;
     let table = plan(&source, "t").await.source;
     let key = source.sample(table.clone(), 64).await.expect("sampled").key;
-    let hash = RowHash::from_key(&key.columns).expect("a hash");
+    let hash = key.key.row_hash().expect("a hash");
     let hashed = hash
         .indexes_in(table.columns.iter().map(|column| &column.name))
         .expect("known columns");
@@ -255,7 +251,7 @@ async fn tables_with_outdated_statistics_split_evenly() {
                 "{name}, {is_restarted}: {largest} % of {bytes} bytes"
             );
             assert_eq!(
-                RowHash::from_key(&sampled.key.columns).is_some(),
+                sampled.key.key.row_hash().is_some(),
                 is_restarted && name == "never"
             );
         }

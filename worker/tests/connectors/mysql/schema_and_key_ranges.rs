@@ -33,25 +33,25 @@ async fn assert_ranges_cover_table(name: &str, statements: &[&str], rows: u64) {
         sampled.bounds
     );
     let split = TableSplit::Bucketed {
-        columns: sampled.columns.clone(),
+        columns: sampled.columns().to_vec(),
         bounds: sampled.bounds,
         n: 4,
         seed: 7,
         dealt: false,
     };
-    let total = digest_ranges(&source, &table, &[], Vec::new()).await;
+    let total = digest_ranges(&source, &table, &Default::default(), Vec::new()).await;
     assert_eq!(total.rows, rows, "{name}");
     let (mut sum, mut largest) = (Digest::default(), 0);
     for bucket in 0..split.buckets() {
         let ranges = vec![split.range(bucket)];
-        let part = digest_ranges(&source, &table, &sampled.columns, ranges).await;
+        let part = digest_ranges(&source, &table, &sampled.key, ranges).await;
         largest = largest.max(part.rows);
         sum += part;
     }
     assert_eq!(sum, total, "{name}");
     assert!(largest < rows / 2, "{name}: one bucket has {largest} rows");
     let ranges = (0..split.buckets()).map(|bucket| split.range(bucket));
-    let together = digest_ranges(&source, &table, &sampled.columns, ranges.collect()).await;
+    let together = digest_ranges(&source, &table, &sampled.key, ranges.collect()).await;
     assert_eq!(together, total, "{name}");
 }
 

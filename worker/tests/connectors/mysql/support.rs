@@ -11,6 +11,7 @@ use common::protocol::lease::{Epoch, TxnId};
 use common::protocol::task::TaskKind;
 use common::row::batch::DigestColumn;
 use common::row::digest::{Digest, RowHasher};
+use common::schema::RangeKey;
 use common::schema::{CellForm, KeyRange, TableSchema};
 use common::spec::job::{Endpoint, JobSpec, TargetMode};
 use connector_base::shared::connection::secrets::Secrets;
@@ -219,7 +220,7 @@ pub fn full_scan(table: &TableSchema, canonical: &TableSchema, form: CellForm) -
         table: table.clone(),
         canonical: canonical.clone(),
         form,
-        key: Vec::new(),
+        key: Default::default(),
         ranges: Vec::new(),
         losses: Vec::new(),
         pinned: false,
@@ -227,6 +228,7 @@ pub fn full_scan(table: &TableSchema, canonical: &TableSchema, form: CellForm) -
         portion: Default::default(),
         room: Default::default(),
         counted: false,
+        condition: None,
     }
 }
 
@@ -255,11 +257,11 @@ pub async fn digest(connector: &MysqlConnector, request: ReadRequest) -> Digest 
 pub async fn digest_ranges(
     connector: &MysqlConnector,
     table: &TableSchema,
-    key: &[String],
+    key: &RangeKey,
     ranges: Vec<KeyRange>,
 ) -> Digest {
     let mut request = full_scan(table, table, CellForm::Native);
-    request.key = key.to_vec();
+    request.key = key.clone();
     request.ranges = ranges;
     digest(connector, request).await
 }

@@ -87,7 +87,7 @@ async fn sampled_ranges_have_no_gaps_for_any_key_order() {
         assert_eq!(key.bounds.len(), 7, "{name}: {key:?}");
         let plan = plan(&schema, CellForm::Native);
         assert_eq!(plan.split, TableSplit::Whole);
-        let request = |ranges| ReadRequest::source(&plan, key.columns.clone(), ranges);
+        let request = |ranges| ReadRequest::source(&plan, key.key.clone(), ranges);
         let total = digest(&source, request(Vec::new())).await;
         let all = digest(&source, request(ranges(&key))).await;
         assert_eq!(all, total, "{name}");
@@ -110,7 +110,7 @@ async fn ascending_keys_are_split_evenly() {
     let plan = plan(&schema, CellForm::Native);
     let key = source.sample(schema, 32).await.expect("sampled").key;
     for range in ranges(&key) {
-        let request = ReadRequest::source(&plan, key.columns.clone(), vec![range]);
+        let request = ReadRequest::source(&plan, key.key.clone(), vec![range]);
         let rows = digest(&source, request).await.rows;
         assert!((850..1_150).contains(&rows), "a bucket of {rows}");
     }
@@ -120,10 +120,7 @@ async fn ascending_keys_are_split_evenly() {
 fn key_sample(columns: &str, bounds: impl IntoIterator<Item = String>) -> KeySample {
     let split = |list: &str| Vec::from_iter(list.split(',').map(str::to_owned));
     let bounds = bounds.into_iter().map(|bound| KeyBound(split(&bound)));
-    KeySample {
-        columns: split(columns),
-        bounds: bounds.collect(),
-    }
+    KeySample::new(split(columns), bounds.collect())
 }
 
 #[tokio::test]
@@ -145,7 +142,7 @@ async fn composite_ranges_select_the_rows_of_a_row_comparison() {
     );
     let mut rows = Vec::new();
     for range in ranges(&key) {
-        let request = ReadRequest::source(&plan, key.columns.clone(), vec![range]);
+        let request = ReadRequest::source(&plan, key.key.clone(), vec![range]);
         rows.push(digest(&source, request).await.rows);
     }
     assert_eq!(rows, [32, 2, 6, 1, 7, 2, 4, 33, 18, 20]);
@@ -182,7 +179,7 @@ async fn ranges_read_each_page_about_once_with_a_dominant_tenant_or_without_stat
             CellForm::Native,
         );
         let before = page_reads(name).await;
-        let request = ReadRequest::source(&plan, key.columns.clone(), ranges(&key));
+        let request = ReadRequest::source(&plan, key.key.clone(), ranges(&key));
         assert_eq!(digest(&source, request).await.rows, 100_000);
         let times = page_reads(name).await - before;
         assert!(times < 1.5, "{name}: each page was read {times} times");
@@ -197,7 +194,7 @@ async fn unsuitable_keys_are_not_used_for_splitting() {
     for name in ["n_null", "n_part", "n_defer", "n_money"] {
         let schema = table(name, vec![column("k", "text", text())]);
         let found = source.sample(schema, 8).await.expect("sampled");
-        assert!(found.key.columns.is_empty(), "{name}: {:?}", found.key);
+        assert!(found.key.columns().is_empty(), "{name}: {:?}", found.key);
     }
 }
 

@@ -165,7 +165,7 @@ pub async fn load(
     plan: &TablePlan,
     writer: &mut dyn TargetWriter,
 ) -> LoadSummary {
-    let mut request = ReadRequest::source(plan, Vec::new(), Vec::new());
+    let mut request = ReadRequest::whole_source(plan);
     request.binary = plan.binary;
     let columns = digest_columns(&request);
     let mut reader = source.read(request).await.expect("opened");

@@ -3,7 +3,6 @@
 
 use common::plan::partitioner::TableSplit;
 use common::row::digest::Digest;
-use common::row::row_hash::RowHash;
 use common::schema::{CellForm, KeySample, TableSchema};
 use connector_base::{Connector, ReadRequest, Role};
 use connector_sqlite::SqliteConnector;
@@ -71,7 +70,7 @@ async fn assert_ranges_cover_tables(has_writers: bool) {
             source.sample(table.clone(), 20)
         };
         let sampled = sampling.await.expect("sampled");
-        let hash = RowHash::from_key(&sampled.key.columns);
+        let hash = sampled.key.key.row_hash();
         assert_eq!(hash.is_some(), has_writers && table.change_key().is_empty());
         assert!(
             sampled.key.bounds.len() >= if hash.is_some() { 7 } else { 15 },
@@ -82,7 +81,7 @@ async fn assert_ranges_cover_tables(has_writers: bool) {
         let split = TableSplit::Bucketed {
             n: 6,
             seed: 42,
-            columns: sampled.key.columns.clone(),
+            columns: sampled.key.columns().to_vec(),
             bounds: sampled.key.bounds.clone(),
             dealt: false,
         };
@@ -90,7 +89,7 @@ async fn assert_ranges_cover_tables(has_writers: bool) {
         let mut largest = 0;
         for (_, buckets) in split.classes(1) {
             let request = ReadRequest {
-                key: sampled.key.columns.clone(),
+                key: sampled.key.key.clone(),
                 ranges: buckets.iter().map(|bucket| split.range(*bucket)).collect(),
                 ..full_scan(&table, CellForm::Native)
             };
@@ -112,7 +111,7 @@ async fn assert_buckets_are_even(source: &SqliteConnector, table: &TableSchema, 
     let share = table.rows_estimate / (key.bounds.len() as u64 + 1);
     for bucket in 0..=key.bounds.len() {
         let request = ReadRequest {
-            key: key.columns.clone(),
+            key: key.key.clone(),
             ranges: vec![key.bounds.range(bucket)],
             ..full_scan(table, CellForm::Native)
         };
@@ -149,7 +148,10 @@ async fn large_table_is_split_by_key_without_reading_its_index() {
     let key = key.expect("sampled").key;
     std::fs::write(&from, intact).expect("written");
 
-    assert_eq!((&key.columns, key.bounds.len()), (&table.primary_key, 3));
+    assert_eq!(
+        (key.columns(), key.bounds.len()),
+        (&table.primary_key[..], 3)
+    );
     assert_buckets_are_even(&source, &table, &key).await;
 }
 
@@ -170,7 +172,7 @@ async fn unsplittable_table_has_no_key_bounds() {
         .tables
     {
         let sampled = source.sample(table, 8).await.expect("sampled");
-        assert!(sampled.key.columns.is_empty() && sampled.key.bounds.is_empty());
+        assert!(sampled.key.columns().is_empty() && sampled.key.bounds.is_empty());
     }
 }
 

@@ -147,13 +147,14 @@ pub fn full_scan(table: &TableSchema, form: CellForm) -> ReadRequest {
         table: table.clone(),
         canonical: table.clone(),
         form,
-        key: Vec::new(),
+        key: Default::default(),
         ranges: Vec::new(),
         losses: Vec::new(),
         pinned: false,
         portion: Default::default(),
         room: Default::default(),
         counted: false,
+        condition: None,
     }
 }
 

@@ -48,7 +48,7 @@ async fn read_rows(
             conversion: None,
         });
     }
-    let request = ReadRequest::source(&plan, Vec::new(), Vec::new());
+    let request = ReadRequest::whole_source(&plan);
     let mut reader = source.read(request).await?;
     let mut rows = Vec::new();
     while let Some(batch) = reader.next().await? {
@@ -300,6 +300,7 @@ async fn edge_case_database_can_be_read_for_other_engines() {
             there: None,
             notes: Vec::new(),
             servers: None,
+            findings: Default::default(),
         };
         let plan = common::plan::build_plan(catalog, &job, 7, 1).expect("a plan");
         let omissions = OmissionScript::from_plan(&plan).omissions;

@@ -1,7 +1,8 @@
 //! Tests of casts and accepted losses.
 
 use super::*;
-use crate::plan::data_loss::{Fidelity, Loss, LossAcceptance};
+use crate::plan::data_loss::{Fidelity, Loss};
+use crate::plan::loss_acceptance::LossAcceptance;
 use crate::plan::mapping::prepare_canonical_read;
 use crate::spec::transform_rules::{ColumnRule, ComputedColumn, TableRule, TypeCast};
 
@@ -13,10 +14,7 @@ fn cast(from: &str, to: &str) -> TypeCast {
 }
 
 fn accept(loss: Loss, column: &str) -> LossAcceptance {
-    LossAcceptance {
-        loss,
-        column: column.into(),
-    }
+    LossAcceptance::conversion(loss, column.into())
 }
 
 fn int(bits: u8, unsigned: bool) -> CanonicalType {

@@ -8,9 +8,10 @@ use crate::state::copy::snapshot_state::SnapshotStep;
 use crate::state::{Job, Phase};
 use common::base::error_code::{Code, Failure};
 use common::base::id::{Millis, PartitionNo, TableNo, TaskNo};
-use common::plan::page_ranges::{PageGuard, PageSplit};
+use common::plan::page_ranges::PageSplit;
 use common::protocol::snapshot_task::SnapshotTask;
 use common::protocol::task::TaskKind;
+use common::schema::RangeKind;
 
 impl Job {
     /// Resets the snapshot when the job enters the Copying phase.
@@ -36,11 +37,11 @@ impl Job {
     }
 
     /// Returns the condition under which the table's page ranges are currently read.
-    pub(crate) fn page_guard(&self, table: TableNo, split: &PageSplit) -> Option<PageGuard> {
+    pub(crate) fn page_range_kind(&self, table: TableNo, split: &PageSplit) -> RangeKind {
         if self.is_read_in_snapshot(table) {
-            Some(PageGuard::Snapshot)
+            RangeKind::SnapshotPages
         } else {
-            split.file.map(PageGuard::File)
+            split.file.map_or(RangeKind::Values, RangeKind::FilePages)
         }
     }
 

@@ -11,7 +11,7 @@ use common::plan::partitioner::TableSplit;
 use common::plan::{Plan, TablePlan};
 use common::protocol::lease::Epoch;
 use common::protocol::snapshot_task::{OutdatedPartitions, SnapshotTask};
-use common::protocol::task::{ResolveUnit, TaskKind, TaskResult};
+use common::protocol::task::{ResolveUnit, TaskKind};
 use common::row::digest::Digest;
 use common::verify::planner::{ranges_apply_to_target, use_rowid_alias};
 
@@ -28,7 +28,7 @@ impl Job {
                     partitions: self.partitions.len() as u32,
                 });
             }
-            // Archives and older workers replay from one snapshot, so equal rows do not suffice.
+            // An archive replays from one snapshot, so equal rows do not suffice.
             let mut unchecked = self.copied_by_table();
             unchecked.retain(|table, _| self.is_followed() && !self.rewrites_in_place(*table));
             self.add_rechecks(|table| !unchecked.contains_key(&table));
@@ -40,13 +40,13 @@ impl Job {
 
     /// Withdraws the commit decisions whose transactions the target has lost. These partitions are
     /// copied again, so a rewrite must not insert their rows. `outcomes` has one entry per unit.
-    pub(crate) fn record_lost_commits(&mut self, units: &[ResolveUnit], outcomes: &[TaskResult]) {
-        for (unit, outcome) in units.iter().zip(outcomes) {
+    pub(crate) fn record_lost_commits(&mut self, units: &[ResolveUnit], outcomes: &[bool]) {
+        for (unit, is_committed) in units.iter().zip(outcomes) {
             let partition = &self.partitions[unit.partition.0 as usize];
             if self.snapshot.step == SnapshotStep::Rechecking
                 && partition.epoch == unit.fence
                 && matches!(partition.stage, PartitionStage::Committing { .. })
-                && matches!(outcome, TaskResult::Resolved { committed: 0, .. })
+                && !is_committed
             {
                 self.set_partition_stage(unit.partition, PartitionStage::Waiting, Millis(0));
             }

@@ -10,7 +10,7 @@ use super::recopy_outdated_partitions::target_key;
 use crate::state::{Job, PartitionStage};
 use common::base::id::{Millis, PartitionNo, TableNo};
 use common::plan::PartitionSpec;
-use common::protocol::task::{TaskKind, TaskResult};
+use common::protocol::task::TaskKind;
 use common::row::digest::Digest;
 use common::verify::TableRange;
 
@@ -141,14 +141,12 @@ impl Job {
 
     /// Records the digest of each range that a rewrite task has read. A table that snapshots do not
     /// cover may have changed since its recheck.
-    pub(crate) fn record_rewritten_rows(&mut self, head: PartitionNo, ranges: &[TaskResult]) {
+    pub(crate) fn record_rewritten_rows(&mut self, head: PartitionNo, ranges: &[Digest]) {
         let mut ranges = ranges.iter();
         for spec in self.rewritten_partitions(head).unwrap_or_default() {
             let mut digest = Digest::default();
             for range in ranges.by_ref().take(spec.ranges.len().max(1)) {
-                if let TaskResult::Digested(found) = range {
-                    digest += *found;
-                }
+                digest += *range;
             }
             let partitions = self.snapshot.rewrites.entry(spec.table).or_default();
             partitions.insert(spec.partition, digest);
@@ -165,7 +163,7 @@ impl Job {
             .filter(|_| self.rewrites_in_place(spec.table))?;
         Some(TableRange {
             table: plan.table(spec.table).source.full_name(),
-            columns: spec.columns,
+            key: spec.key,
             ranges: partitions.into_iter().flat_map(|it| it.ranges).collect(),
             keys: target_key(plan, spec.table).unwrap_or_default(),
         })

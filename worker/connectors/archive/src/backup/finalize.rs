@@ -169,7 +169,7 @@ fn record_schema_changes(
     };
     for (no, table) in (0u32..).map(TableNo).zip(&schema.tables) {
         match checkpoint.apart.aside.get(&no) {
-            Some(suspension) if suspension.gone => {
+            Some(suspension) if suspension.is_gone() => {
                 changes.dropped.insert(table.source().full_name())
             }
             Some(_) => changes.outdated.insert(table.source().full_name()),

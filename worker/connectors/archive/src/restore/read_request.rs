@@ -38,6 +38,7 @@ pub fn requested_ranges(request: &ReadRequest) -> Vec<std::ops::Range<usize>> {
 pub fn requested_partitions(request: &ReadRequest) -> Option<PartitionRun> {
     let is_about = request
         .key
+        .columns
         .iter()
         .any(|key| key == archive::PARTITION_INDEX_KEY);
     let run = requested_ranges(request)

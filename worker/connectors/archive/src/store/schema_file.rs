@@ -14,6 +14,7 @@ use common::schema::{
     CellForm, EndpointFacts, Engine, SchemaObject, TableSchema, object_dependencies,
 };
 use common::spec::job::JobSpec;
+use common::stored;
 use connector_base::{DdlRequest, Error, Result};
 use serde::{Deserialize, Serialize};
 
@@ -127,7 +128,7 @@ impl BackupSchema {
     }
 
     pub fn to_json(&self) -> Result<Vec<u8>> {
-        serde_json::to_vec_pretty(self)
+        serde_json::to_vec_pretty(&stored::versioned(self))
             .map_err(|error| Error::permanent(Code::Internal, error.to_string()))
     }
 
@@ -137,7 +138,7 @@ impl BackupSchema {
             Error::permanent(Code::ArchiveDamaged, what)
         };
         let mut schema: BackupSchema =
-            serde_json::from_slice(text).map_err(|error| damaged(&error.to_string()))?;
+            stored::from_json(text).map_err(|error| damaged(&error.to_string()))?;
         // The schema came from a plan, which fit into one message, and a restore sends it to the Raft log.
         if text.len() > MESSAGE_BYTES_MAX
             && serde_json::to_vec(&schema).is_ok_and(|compact| compact.len() > MESSAGE_BYTES_MAX)

@@ -11,6 +11,7 @@ use common::schema::history::TableHistory;
 use common::schema::inventory::Item;
 use common::schema::locale::DatabaseLocale;
 use common::schema::{ObjectStage, TableSchema};
+use common::stored;
 use connector_base::{Error, Result};
 use serde::{Deserialize, Serialize};
 
@@ -82,12 +83,12 @@ impl SchemaTimeline {
     }
 
     pub(crate) fn parse(text: &[u8]) -> Result<Self> {
-        serde_json::from_slice(text).map_err(damaged)
+        stored::from_json(text).map_err(damaged)
     }
 
     /// Returns the lane and text to commit with a checkpoint.
     pub fn to_lane(&self) -> Result<(u32, String)> {
-        Ok((TIMELINE_LANE, serde_json::to_string(self).map_err(damaged)?))
+        Ok((TIMELINE_LANE, stored::to_json(self)))
     }
 
     /// Records which views, triggers and similar objects name a created or renamed table. The plan omits
@@ -130,7 +131,7 @@ pub(crate) async fn read_schema_file(
 ) -> Result<(BackupSchema, SchemaExtension)> {
     let text = folder.read(&manifest.schema).await?;
     let schema = BackupSchema::parse(&manifest.schema.path, &text)?;
-    Ok((schema, serde_json::from_slice(&text).map_err(damaged)?))
+    Ok((schema, stored::from_json(&text).map_err(damaged)?))
 }
 
 pub(crate) fn to_schema_file(
@@ -150,12 +151,12 @@ pub(crate) fn to_schema_file(
         #[serde(skip_serializing_if = "Option::is_none")]
         locale: Option<DatabaseLocale>,
     }
-    serde_json::to_vec_pretty(&File {
+    serde_json::to_vec_pretty(&stored::versioned(&File {
         schema,
         timeline,
         omitted,
         locale,
-    })
+    }))
     .map_err(damaged)
 }
 

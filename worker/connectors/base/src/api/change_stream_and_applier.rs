@@ -18,6 +18,7 @@ use common::row::batch::RowBatch;
 use common::schema::difference::{TableChange, TableDifference};
 use common::schema::{Column, Index, TableSchema};
 use common::spec::job::JobSpec;
+use common::stored;
 
 use super::foreign_key_row_search::RowSearch;
 use super::table_alteration::SchemaAlteration;
@@ -284,7 +285,7 @@ impl StoredCheckpoints {
         };
         let mut checkpoint = parse_checkpoint(text)?;
         for (lane, text) in self.lanes.range(TABLE_PLAN_LANES) {
-            let plan = serde_json::from_str(text).map_err(invalid_checkpoint)?;
+            let plan = stored::from_json(text.as_bytes()).map_err(invalid_checkpoint)?;
             checkpoint
                 .altered
                 .entry(TableNo(lane - TABLE_PLAN_LANES.start))
@@ -312,10 +313,7 @@ pub fn format_checkpoint(checkpoint: &Checkpoint) -> Result<String> {
             nibbles[no as usize / 4] |= 1 << (no % 4);
         }
     }
-    let json = serde_json::to_string(&*checkpoint).map_err(|error| {
-        let what = format!("could not serialize the checkpoint: {error}");
-        Error::permanent(Code::Internal, what)
-    })?;
+    let json = stored::to_json(&*checkpoint);
     let digits = nibbles
         .iter()
         .filter_map(|bits| char::from_digit(*bits, 16));
@@ -326,7 +324,7 @@ pub fn format_checkpoint(checkpoint: &Checkpoint) -> Result<String> {
 pub fn parse_checkpoint(text: &str) -> Result<Checkpoint> {
     let nibbles: Vec<u32> = text.chars().map_while(|digit| digit.to_digit(16)).collect();
     let mut checkpoint: Checkpoint =
-        serde_json::from_str(&text[nibbles.len()..]).map_err(invalid_checkpoint)?;
+        stored::from_json(&text.as_bytes()[nibbles.len()..]).map_err(invalid_checkpoint)?;
     let is_set = |no: &u32| nibbles[*no as usize / 4] & (1 << (no % 4)) != 0;
     let tables = (0..nibbles.len() as u32 * 4).filter(is_set);
     checkpoint.touched.extend(tables.map(TableNo));

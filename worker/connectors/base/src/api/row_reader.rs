@@ -9,7 +9,7 @@ use common::base::limits;
 use common::plan::TablePlan;
 use common::plan::data_loss::PossibleLoss;
 use common::row::batch::RowBatch;
-use common::schema::{CellForm, CheckConstraint, KeyRange, PartitionRole, TableSchema};
+use common::schema::{CellForm, KeyRange, PartitionRole, RangeKey, TableSchema};
 
 use super::error::Result;
 use crate::shared::read::large_row_memory_budget::MemoryReservation;
@@ -64,10 +64,6 @@ impl BatchSize {
     }
 }
 
-/// [`ReadRequest`] is a released type, so its row condition is stored as a constraint of its table,
-/// under a name that no database allows.
-const ROW_CONDITION: &str = "\0row condition";
-
 /// A request to read rows of one table. Columns are read in table order, without generated columns.
 #[derive(Clone, Debug)]
 pub struct ReadRequest {
@@ -78,8 +74,10 @@ pub struct ReadRequest {
     pub canonical: TableSchema,
     pub form: CellForm,
     /// The key columns to which `ranges` apply. If there are no ranges, the whole table is read.
-    pub key: Vec<String>,
+    pub key: RangeKey,
     pub ranges: Vec<KeyRange>,
+    /// An SQL condition that limits every range. Archives and `Connector::count_table` do not support it.
+    pub condition: Option<String>,
     /// The possible data losses that the plan lists for each copied source column, in order. Empty
     /// when reading the target, unless it is a former source that has values with accepted losses.
     pub losses: Vec<Vec<PossibleLoss>>,
@@ -98,27 +96,15 @@ pub struct ReadRequest {
 }
 
 impl ReadRequest {
-    /// Limits every range to the rows that satisfy an SQL condition, if there is one. Archives and
-    /// `Connector::count_table` do not support this.
-    pub fn matching(mut self, condition: Option<String>) -> ReadRequest {
-        self.table
-            .checks
-            .extend(condition.map(|expression| CheckConstraint {
-                name: ROW_CONDITION.to_owned(),
-                expression,
-            }));
-        self
-    }
-
-    /// Returns the condition given to [`ReadRequest::matching`].
-    pub fn row_condition(&self) -> Option<&str> {
-        let last = self.table.checks.last()?;
-        (last.name == ROW_CONDITION).then_some(last.expression.as_str())
+    /// Sets the condition, if one is given.
+    pub fn matching(self, condition: Option<String>) -> ReadRequest {
+        let condition = condition.or(self.condition);
+        ReadRequest { condition, ..self }
     }
 
     /// Combines the condition of one range with the row condition.
     pub fn restrict(&self, range: Option<String>) -> Option<String> {
-        match (range, self.row_condition()) {
+        match (range, self.condition.as_deref()) {
             (Some(range), Some(rows)) => Some(format!("({range}) AND {rows}")),
             (range, rows) => range.or(rows.map(str::to_owned)),
         }
@@ -138,7 +124,8 @@ impl ReadRequest {
             table: table.clone(),
             canonical: table.clone(),
             form: CellForm::Canonical,
-            key: Vec::new(),
+            key: RangeKey::default(),
+            condition: None,
             ranges: Vec::new(),
             losses: Vec::new(),
             pinned: false,
@@ -149,8 +136,13 @@ impl ReadRequest {
         }
     }
 
+    /// Creates a request for all untransformed source rows.
+    pub fn whole_source(table: &TablePlan) -> ReadRequest {
+        ReadRequest::source(table, RangeKey::default(), Vec::new())
+    }
+
     /// Creates a request for the untransformed source rows in the given key ranges.
-    pub fn source(table: &TablePlan, key: Vec<String>, ranges: Vec<KeyRange>) -> ReadRequest {
+    pub fn source(table: &TablePlan, key: RangeKey, ranges: Vec<KeyRange>) -> ReadRequest {
         ReadRequest {
             form: table.form,
             key,

@@ -59,7 +59,7 @@ struct SnapshotTransaction {
 impl SnapshotRowFetcher for SnapshotTransaction {
     async fn fetch(&mut self, request: FetchRequest) -> Result<RowBatch> {
         let conditions = key_conditions(&request)?;
-        let read = ReadRequest::source(&request.table, Vec::new(), Vec::new());
+        let read = ReadRequest::whole_source(&request.table);
         self.session.run("SAVEPOINT sterna_rows").await?;
         if read.form == CellForm::Canonical {
             self.session.run(reader::RESET_MONEY_LOCALE).await?;

@@ -50,7 +50,7 @@ pub async fn delete_partitions(
     } else {
         "ONLY "
     };
-    let is_whole_table = outdated.key.is_none() && rows.row_condition().is_none();
+    let is_whole_table = outdated.key.is_none() && rows.condition.is_none();
     let statements = if is_whole_table && work.spec.makes_tables() && !is_partitioned {
         vec![format!("TRUNCATE ONLY {name}")]
     } else {

@@ -1,7 +1,8 @@
 //! Inspects a table's heap for a copy by page ranges, and detects a rewrite during that copy.
 
 use common::base::limits;
-use common::plan::page_ranges::{HeapLayout, PageGuard};
+use common::row::key_range::HeapLayout;
+use common::schema::RangeKind;
 use common::schema::{InspectedTable, PartitionRole, TableSchema};
 use connector_base::api::snapshot::table_invalidated_error;
 use connector_base::{Error, ReadRequest, Result};
@@ -29,14 +30,14 @@ pub async fn inspect_heap(
     if !session.server.has(Feature::TidRangeScans) || table.schema.is_hypertable() {
         return Ok(None);
     }
-    let is_scattered = if table.key.columns.is_empty() {
+    let is_scattered = if table.key.columns().is_empty() {
         "false".to_owned()
     } else {
         format!(
             "SELECT count(DISTINCT (page, part)) > {READS_PER_PAGE_MAX} * count(DISTINCT page) + {SAMPLE_RANGES} \
              FROM (SELECT (ctid::text::point)[0], ntile({SAMPLE_RANGES}) OVER (ORDER BY {}) FROM {}) \
              AS drawn(page, part)",
-            idents(table.key.columns.iter().map(String::as_str)),
+            idents(table.key.columns().iter().map(String::as_str)),
             page_sample(host, &table.schema, SAMPLE_PAGES)
         )
     };
@@ -118,7 +119,7 @@ fn regclass(host: &PgEndpoint, table: &TableSchema) -> String {
     format!("{}::regclass", quote_literal(&name))
 }
 
-/// The check that follows a read with [`PageGuard::File`]. A table does not return to an earlier
+/// The check that follows a read with [`RangeKind::FilePages`]. A table does not return to an earlier
 /// file, so the check needs neither the read's transaction nor its lock.
 pub struct RewriteCheck {
     pub query: String,
@@ -127,7 +128,7 @@ pub struct RewriteCheck {
 
 impl RewriteCheck {
     pub fn for_request(host: &PgEndpoint, request: &ReadRequest) -> Option<RewriteCheck> {
-        let PageGuard::File(file) = PageGuard::from_key_columns(&request.key)? else {
+        let RangeKind::FilePages(file) = request.key.kind else {
             return None;
         };
         let table = regclass(host, &request.table);

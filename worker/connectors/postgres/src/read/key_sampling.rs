@@ -53,10 +53,7 @@ pub async fn sample_key_bounds(
         });
         // A prefix of the key need not be unique.
         bounds.dedup();
-        return Ok(KeySample {
-            columns,
-            bounds: bounds.into_iter().collect(),
-        });
+        return Ok(KeySample::new(columns, bounds.into_iter().collect()));
     }
 }
 
@@ -108,10 +105,10 @@ pub async fn ctid_bounds(
     let pages: u64 = pages.and_then(|pages| pages.parse().ok()).unwrap_or(0);
     let parts = pages.min(u64::from(parts));
     let bound = |part: u64| KeyBound(vec![format!("'({},0)'", pages * part / parts)]);
-    Ok(KeySample {
-        columns: vec!["ctid".to_owned()],
-        bounds: (1..parts).map(bound).collect(),
-    })
+    Ok(KeySample::new(
+        vec!["ctid".to_owned()],
+        (1..parts).map(bound).collect(),
+    ))
 }
 
 /// Returns the query for every n-th key of a sample. The server quotes the keys, so the client

@@ -3,17 +3,18 @@
 //! Invariant: the condition selects exactly the rows with `from <= key < until`. Literals are
 //! untyped, so they take the column's type and the sort order of its index.
 
-use common::schema::{KeyBound, KeyRange};
+use common::schema::{KeyBound, KeyRange, RangeKey};
 use common::verify::split::slice_condition;
 
 use crate::connection::quote::{ident, idents};
 
 /// Returns the condition for a range of `relation`, which is the text that follows FROM, or `None`
 /// for an unbounded range. A bound may cover only a prefix of `key`.
-pub fn range_condition(relation: &str, key: &[String], range: &KeyRange) -> Option<String> {
+pub fn range_condition(relation: &str, key: &RangeKey, range: &KeyRange) -> Option<String> {
     if let Some(condition) = slice_condition(key, range) {
         return Some(condition);
     }
+    let key = key.columns.as_slice();
     let (from, until) = (values(key, &range.from), values(key, &range.until));
     if from.is_empty() && until.is_empty() {
         return None;
@@ -106,7 +107,7 @@ mod tests {
             from: bound(from),
             until: bound(until),
         };
-        range_condition("t", &owned(key), &range).map(|sql| sql.replace('"', ""))
+        range_condition("t", &RangeKey::values(owned(key)), &range).map(|sql| sql.replace('"', ""))
     }
 
     #[test]

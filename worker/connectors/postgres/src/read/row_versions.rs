@@ -253,9 +253,12 @@ fn rows_query(host: &PgEndpoint, horizon: &Horizon<'_>, request: &ReadRequest) -
     // Under OR, a list of keys could not use the index.
     let (ranges, keys) = (
         ranges.join(") OR ("),
-        request.row_condition().unwrap_or("true"),
+        request.condition.as_deref().unwrap_or("true"),
     );
-    let unchanged = request.row_condition().map_or("NULL", |_| key.as_str());
+    let unchanged = request
+        .condition
+        .as_deref()
+        .map_or("NULL", |_| key.as_str());
     // OFFSET keeps the planner from sizing the aggregation for one group per row.
     format!(
         "SELECT {first} AS one, {second} AS two, CASE WHEN {} THEN '+' || {key} ELSE {unchanged} END \

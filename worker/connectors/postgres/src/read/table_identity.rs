@@ -1,6 +1,7 @@
 //! Relates the names in a snapshot to the current ones. Queries on the catalog's tables see the
 //! snapshot, whereas the parser, `regclass` and `pg_identify_object_as_address` see the present.
 
+use common::schema::RangeKind;
 use common::schema::{Column, TableSchema};
 use connector_base::{ReadRequest, Result};
 
@@ -54,9 +55,11 @@ pub async fn with_current_names(
     host: &PgEndpoint,
     request: &ReadRequest,
 ) -> Result<Option<ReadRequest>> {
-    let has_condition = request.row_condition().is_some()
+    let has_condition = request.condition.is_some()
+        || request.key.kind != RangeKind::Values
         || request
             .key
+            .columns
             .iter()
             .any(|name| name != "ctid" && request.table.column(name).is_none());
     // The privilege is NULL for a dropped table or column.
@@ -82,7 +85,7 @@ pub async fn with_current_names(
     renamed.table.columns = columns;
     renamed.table.schema.clone_from(&first[1]);
     renamed.table.name = first[2].clone().unwrap_or_default();
-    for name in &mut renamed.key {
+    for name in &mut renamed.key.columns {
         *name = rename(name).unwrap_or_else(|| name.clone());
     }
     let is_renamed = qualified_name(host, &renamed.table) != qualified_name(host, &request.table)

@@ -55,7 +55,7 @@ pub async fn emit_keyless<H: KeylessChangeHandler>(
     handler: &mut H,
 ) -> Result<std::result::Result<PendingChangeBatch, SinkClosed>> {
     let replaced = find_replaced_rows(session, span, capture, table).await?;
-    let request = ReadRequest::source(plan, Vec::new(), Vec::new());
+    let request = ReadRequest::whole_source(plan);
     let (layout, list) = SqliteRowDecoder::for_subquery(&request, span.is_utf16, 0)?;
     let mut cells: Vec<String> = (1..)
         .zip(&capture.row_image)

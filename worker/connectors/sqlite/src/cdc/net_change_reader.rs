@@ -242,7 +242,7 @@ pub async fn emit_keyed(
         return Err(Error::permanent(Code::Internal, what));
     };
     reject_null_keys(session, span, capture, key, table).await?;
-    let request = ReadRequest::source(plan, Vec::new(), Vec::new());
+    let request = ReadRequest::whole_source(plan);
     let (new, mut list) = SqliteRowDecoder::new(&request, span.is_utf16)?;
     let (old, olds) = SqliteRowDecoder::for_subquery(&request, span.is_utf16, list.len())?;
     list.extend(olds);

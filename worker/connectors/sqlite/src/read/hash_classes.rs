@@ -38,7 +38,10 @@ pub struct ClassFilter {
 impl ClassFilter {
     /// Returns `None` if the request selects key ranges or the whole table.
     pub fn from_request(request: &ReadRequest) -> Result<Option<ClassFilter>> {
-        let Some(hash) = RowHash::from_key(&request.key).filter(|_| !request.ranges.is_empty())
+        let Some(hash) = request
+            .key
+            .row_hash()
+            .filter(|_| !request.ranges.is_empty())
         else {
             return Ok(None);
         };

@@ -2,6 +2,7 @@
 //! are found by point lookups without a table scan, and other keys are read at evenly spaced rowids.
 //! Only a small table, or one without a rowid, is stepped through in key order.
 
+use common::schema::RangeKey;
 use common::schema::{Engine, InspectedTable, KeyBound, KeySample, TableSchema};
 use connector_base::Result;
 
@@ -52,9 +53,9 @@ async fn find_bounds(
             let bounds = rowid_bounds(session, table, &rowid, buckets).await?;
             let encode = |bound| KeyBound(vec![format!("i{bound}")]);
             key.bounds = bounds.into_iter().map(encode).collect();
-            key.columns = vec![rowid];
+            key.key = RangeKey::values(vec![rowid]);
         } else if !table.primary_key.is_empty() {
-            key.columns = table.primary_key.clone();
+            key.key = RangeKey::values(table.primary_key.clone());
             let keys = buckets.saturating_mul(KEYS_PER_BUCKET);
             let keys = keys.min(SAMPLED_KEYS_MAX.max(buckets));
             let bounds = match rowid_name(table) {

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use common::base::error_code::ErrorClass;
 use common::base::id::TableNo;
+use common::cdc::SuspensionKind;
 use common::cdc::{PendingSwap, TableSuspension, detach_dropped_partitions};
 use connector_base::api::change_stream_and_applier::{SwapGuard, TableSwap};
 use connector_base::api::table_alteration::SchemaAlteration;
@@ -16,10 +17,6 @@ use super::missed_cascades;
 use super::target_session::ApplySession;
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
-
-/// The reason for suspending a table during a swap. Stored checkpoints are compared with this text,
-/// so it must not change.
-const SWAP_REASON: &str = "its new copy was being put in place";
 
 /// Changes table definitions and suspension state. Use it only while no row changes are buffered.
 pub struct TableEditor<'s, 'a> {
@@ -116,8 +113,8 @@ impl TableEditor<'_, '_> {
         for no in joining.tables.keys() {
             // Stop replicating to the old copy while the outcome of the swap is unknown.
             let suspension = TableSuspension {
-                why: SWAP_REASON.to_owned(),
-                gone: false,
+                kind: SuspensionKind::Swapping,
+                why: "its new copy was being put in place".to_owned(),
             };
             self.checkpoints
                 .pending
@@ -137,7 +134,7 @@ impl TableEditor<'_, '_> {
             .pending
             .apart
             .aside
-            .retain(|_, suspension| suspension.why != SWAP_REASON);
+            .retain(|_, suspension| suspension.kind != SuspensionKind::Swapping);
         self.checkpoints.commit(self.session).await
     }
 

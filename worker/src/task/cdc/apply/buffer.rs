@@ -259,7 +259,11 @@ impl<'a> ApplyBuffer<'a> {
     /// Returns the plans without the tables dropped on the source, whose names new tables may reuse.
     pub fn existing_plans(&self) -> Vec<&TablePlan> {
         let suspended = &self.checkpoints.pending.apart.aside;
-        let is_dropped = |no: &TableNo| suspended.get(no).is_some_and(|suspended| suspended.gone);
+        let is_dropped = |no: &TableNo| {
+            suspended
+                .get(no)
+                .is_some_and(|suspended| suspended.is_gone())
+        };
         let existing = self.session.tables.iter().filter(|(no, _)| !is_dropped(no));
         existing.map(|(_, table)| &*table.plan).collect()
     }

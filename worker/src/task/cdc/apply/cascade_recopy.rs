@@ -52,7 +52,7 @@ async fn copy_matching_rows(
     let Some(table) = writer.session.tables.get_mut(&key.child) else {
         return Ok(());
     };
-    let request = ReadRequest::source(&table.plan, Vec::new(), Vec::new());
+    let request = ReadRequest::whole_source(&table.plan);
     let mut values = values.clone();
     for (value, index) in values.iter_mut().zip(&key.columns) {
         if let Some(cell) = value {

@@ -3,13 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use common::base::error_code::Code;
 use common::base::id::TableNo;
 use common::cdc::Checkpoint;
+use connector_base::Result;
 use connector_base::api::change_stream_and_applier::{
     StoredCheckpoints, TABLE_PLAN_LANES, format_checkpoint,
 };
-use connector_base::{Error, Result};
 
 use crate::runtime::work_unit_context::TaskContext;
 
@@ -53,12 +52,7 @@ impl CheckpointRows {
     pub fn changed_plans(&mut self, checkpoint: &Checkpoint) -> Result<Vec<(u32, String)>> {
         let mut rows = Vec::new();
         for (no, plan) in checkpoint.altered.range(..self.first_inline) {
-            let text = serde_json::to_string(plan).map_err(|error| {
-                Error::permanent(
-                    Code::Internal,
-                    format!("could not serialize a table plan: {error}"),
-                )
-            })?;
+            let text = common::stored::to_json(plan);
             let lane = TABLE_PLAN_LANES.start + no.0;
             if self.stored.get(&lane) != Some(&text) {
                 rows.push((lane, text));

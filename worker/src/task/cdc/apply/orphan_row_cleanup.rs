@@ -144,7 +144,7 @@ async fn matching_values(
     names: &[String],
     values: &RowBatch,
 ) -> Result<BTreeSet<OwnedRow>> {
-    let mut request = ReadRequest::source(table, Vec::new(), Vec::new());
+    let mut request = ReadRequest::whole_source(table);
     request.table.columns = columns_named(&table.source, names)
         .into_iter()
         .cloned()

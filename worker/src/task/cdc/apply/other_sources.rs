@@ -43,7 +43,7 @@ impl ChildSearch {
                 values.push(&child.source_value(*index, cell)?);
             }
         }
-        let mut request = ReadRequest::source(&child.plan, Vec::new(), Vec::new());
+        let mut request = ReadRequest::whole_source(&child.plan);
         let columns = columns_named(&child.plan.source, &key.key.columns);
         request.table.columns = columns.into_iter().cloned().collect();
         Ok(Self { request, values })

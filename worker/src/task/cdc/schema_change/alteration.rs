@@ -102,7 +102,7 @@ impl CdcTask<'_> {
                 "{}; could not alter the table in place: {}",
                 adoption.statement, error.failure.what
             );
-            let suspension = TableSuspension { why, gone };
+            let suspension = TableSuspension::altered(why, gone);
             self.log_suspension(buffer, no, &suspension);
             let unreplicated = &mut buffer.checkpoints.pending.apart;
             unreplicated.aside.insert(no, suspension);
@@ -364,7 +364,7 @@ impl CdcTask<'_> {
     ) {
         let action = match suspension.stale_cause() {
             Some(_) => "synced",
-            None if suspension.gone => "dropped",
+            None if suspension.is_gone() => "dropped",
             None => "rebuilt",
         };
         let table = buffer.plan(no).map(|it| it.source.full_name());
@@ -448,7 +448,7 @@ pub fn releasable_tables(buffer: &ApplyBuffer<'_>) -> Vec<TableNo> {
     };
     let is_behind = |no: &TableNo| {
         state.is_ahead(*no, pending.position.order)
-            || pending.apart.aside.get(no).is_some_and(|it| !it.gone)
+            || pending.apart.aside.get(no).is_some_and(|it| !it.is_gone())
     };
     let waiting = || {
         state

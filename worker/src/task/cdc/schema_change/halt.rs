@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use common::base::error_code::{Code, ErrorClass};
 use common::base::remedy::{Action, Remedy};
+use common::cdc::CdcWarning;
 use common::cdc::{DriftMode, FollowMode};
 use common::protocol::task::CdcStopPoint;
 use common::schema::SchemaObject;
@@ -149,7 +150,7 @@ impl CdcTask<'_> {
             if progress.awaited_ddl() != Some(what.as_str()) {
                 tracing::warn!(lease = %self.ctx.lease, "CDC is waiting for DDL: {what}");
             }
-            progress.await_ddl(&what);
+            progress.warning = Some(CdcWarning::AwaitingDdl(what));
         });
         // Reading large catalogs must not take most of the time.
         sleep((2 * self.last_progress.elapsed()).clamp(WAIT_INTERVAL_MIN, WAIT_INTERVAL_MAX)).await;

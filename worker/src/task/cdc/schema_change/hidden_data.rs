@@ -6,14 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use common::base::error_code::{Code, Failure};
 use common::base::id::TableNo;
 use common::base::remedy::{Remedy, StepKind};
+use common::cdc::SuspensionKind;
 use common::cdc::UnreplicatedTables;
 use common::plan::{TablePlan, naming};
 use common::schema::{Column, PartitionRole, TableSchema};
 use common::spec::job::{JobSpec, exact_pattern};
 use connector_base::{Error, Result};
-
-/// Starts the stored reason of a table that hides data, if a trace has shown its drop.
-pub const TRACED_DROP: &str = "traced drop: ";
 
 /// What is known about the source table of a plan that hides data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,7 +60,7 @@ pub fn ensure_hidden_by_name(
                     if unreplicated
                         .aside
                         .get(&no)
-                        .is_some_and(|it| it.why.starts_with(TRACED_DROP)) =>
+                        .is_some_and(|it| it.kind == SuspensionKind::TracedDrop) =>
                 {
                     Presence::Doubtful
                 }

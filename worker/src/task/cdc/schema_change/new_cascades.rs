@@ -53,7 +53,7 @@ pub fn are_reproducible(
         && table.change.after.rule.is_none()
         && plan.strategy.untraced_children.is_some()
         && plan.may_rebuild(spec, table.no)
-        && unreplicated.aside.values().all(|it| it.gone)
+        && unreplicated.aside.values().all(|it| it.is_gone())
         && changes.filter(|it| changes_cascade(it)).all(|change| {
             matches!(change, TableChange::AddForeignKey(key) if has_parent(key) && has_index(key))
         })

@@ -46,7 +46,7 @@ impl CdcTask<'_> {
         ensure_hidden(&self.ctx.job.spec, buffer.plans(), &read, |no| {
             suspended
                 .get(&no)
-                .is_some_and(|it| !it.gone)
+                .is_some_and(|it| !it.is_gone())
                 .then_some(Presence::Doubtful)
         })?;
         Ok(new)

@@ -276,6 +276,7 @@ impl<'a> Planner<'a> {
             }),
             notes: Vec::new(),
             servers: None,
+            findings: Default::default(),
         };
         let built =
             plan::build_plan_among(catalog, &self.spec, 0, 1, others).map_err(Error::refused)?;

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use common::base::id::TableNo;
+use common::cdc::SuspensionKind;
 use common::cdc::{DriftMode, UnreplicatedTables};
 use common::plan::{Plan, TablePlan};
 use common::protocol::task::CdcStopPoint;
@@ -16,7 +17,7 @@ use connector_base::Result;
 use connector_base::api::change_stream_and_applier::SchemaChangeEvent;
 use futures::future::try_join;
 
-use super::hidden_data::{Presence, TRACED_DROP, ensure_hidden};
+use super::hidden_data::{Presence, ensure_hidden};
 use super::planning::{PlannedChange, Planner, old_name};
 use super::resolution::{Resolution, Resolver};
 use super::row_effects::ChangedTable;
@@ -109,7 +110,7 @@ impl CdcTask<'_> {
                     .apart
                     .aside
                     .get(no)
-                    .is_some_and(|it| it.gone)
+                    .is_some_and(|it| it.is_gone())
             {
                 observed.new_names.remove(&now.full_name());
             }
@@ -138,8 +139,8 @@ impl CdcTask<'_> {
                 Some(_) => Some(Presence::Gone),
                 None => suspended
                     .get(&no)
-                    .filter(|it| !it.why.starts_with(TRACED_DROP))?
-                    .gone
+                    .filter(|it| it.kind != SuspensionKind::TracedDrop)?
+                    .is_gone()
                     .then_some(Presence::Gone),
             },
         )
@@ -163,7 +164,7 @@ impl CdcTask<'_> {
             unreplicated
                 .aside
                 .iter()
-                .filter_map(|(no, it)| it.gone.then_some(*no)),
+                .filter_map(|(no, it)| it.is_gone().then_some(*no)),
         );
         let mut planner = Planner::new(ctx, &plan.tables, &dropped, trace)?;
         let changes = planner.plan_changes(state)?;

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use common::base::error_code::ErrorClass;
 use common::base::id::TableNo;
+use common::cdc::SuspensionKind;
 use common::cdc::{LogOrder, StaleCause, TableSuspension, UnreplicatedTables};
 use common::cutover::schema_changes::joins_other_tenants;
 use common::plan::definition_policy::DefinitionPolicy;
@@ -17,7 +18,6 @@ use connector_base::{Connector, ReadRequest, Result};
 
 use super::ddl_events::abbreviate;
 use super::decision::{Decision, Situation, TargetState, Urgency, decide};
-use super::hidden_data::TRACED_DROP;
 use super::new_cascades::are_reproducible;
 use super::planning::{Planner, new_name};
 use super::row_effects::ChangedTable;
@@ -112,14 +112,14 @@ impl Resolver<'_> {
                 || self.state.history.get(&no).is_some_and(|it| {
                     it.table_id.is_some() && !matches!(self.trigger, Trigger::Unexplained(_))
                 });
-            let why = if is_traced && traced.definition.is_none() && before.hides_data() {
-                format!("{TRACED_DROP}{statement}")
+            let (kind, why) = if is_traced && traced.definition.is_none() && before.hides_data() {
+                (SuspensionKind::TracedDrop, statement)
             } else if gone {
-                statement
+                (SuspensionKind::Dropped, statement)
             } else {
-                format!("{statement}; {why}")
+                (SuspensionKind::NeedsReload, format!("{statement}; {why}"))
             };
-            Resolution::Suspend(TableSuspension { why, gone })
+            Resolution::Suspend(TableSuspension { kind, why })
         } else if self.urgency(no, true) == Urgency::Blocking {
             Resolution::Stop(why.to_owned(), None)
         } else {
@@ -438,7 +438,7 @@ impl Resolver<'_> {
             && after.source.member != Some(PartitionRole::Root)
             && after.source.rows_estimate < COUNTED_ROWS_MAX;
         let (target, place) = (self.ctx.target()?, table.before.target.place());
-        let request = ReadRequest::source(after, Vec::new(), Vec::new());
+        let request = ReadRequest::whole_source(after);
         Ok(is_candidate
             && matches!(target.count(&place, 1).await, Ok(0))
             && matches!(self.source.count_table(request).await, Ok(Some(0))))

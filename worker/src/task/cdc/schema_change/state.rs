@@ -12,6 +12,7 @@ use common::plan::TablePlan;
 use common::schema::difference::TableChange;
 use common::schema::history::{SchemaHistory, TableHistory};
 use common::schema::{SchemaObject, TableSchema};
+use common::stored;
 use connector_base::api::change_stream_and_applier::SCHEMA_HISTORY_LANE;
 use connector_base::api::table_alteration::TableAlteration;
 use connector_base::{CdcSource, Error, Result, StreamRequest};
@@ -71,14 +72,14 @@ impl SchemaState {
         };
         let packed = BASE64_STANDARD.decode(text).map_err(invalid_state)?;
         let json = zstd::decode_all(packed.as_slice()).map_err(invalid_state)?;
-        serde_json::from_slice(&json).map_err(invalid_state)
+        stored::from_json(&json).map_err(invalid_state)
     }
 
     /// Returns the row of the checkpoint table that stores the state. It is compressed, because an
     /// intent has three similar plans per table, and the row must fit into one packet.
     pub fn lane(&self) -> Result<(u32, String)> {
-        let json = serde_json::to_vec(self).map_err(invalid_state)?;
-        let packed = zstd::encode_all(json.as_slice(), 0).map_err(invalid_state)?;
+        let json = stored::to_json(self);
+        let packed = zstd::encode_all(json.as_bytes(), 0).map_err(invalid_state)?;
         Ok((SCHEMA_HISTORY_LANE, BASE64_STANDARD.encode(packed)))
     }
 

@@ -200,7 +200,7 @@ impl SpoolReader {
             mut trace,
             mut layouts,
             reshaped,
-        } = serde_json::from_str(&text).map_err(|_| self.damaged())?;
+        } = common::stored::from_json(text.as_bytes()).map_err(|_| self.damaged())?;
         trace.changed.retain(|no, table| {
             let is_known = match table.definition {
                 Some(_) => is_superseded(&self.since, &self.history, *no, table.history.traced_to),

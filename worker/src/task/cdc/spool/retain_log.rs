@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use common::base::error_code::{Code, ErrorClass};
 use common::base::{limits, retry};
+use common::cdc::CdcWarning;
 use common::cdc::{LogState, Position, StartPosition};
 use common::protocol::task::{RetainLogTask, TaskResult};
 use connector_base::shared::connection::connection_limit::is_scarce;
@@ -96,7 +97,8 @@ fn is_log_lost(error: &Error) -> bool {
 }
 
 fn warn(ctx: &TaskContext, warning: Option<String>) {
-    ctx.meter.update_cdc(|progress| progress.warning = warning);
+    ctx.meter
+        .update_cdc(|progress| progress.warning = warning.map(CdcWarning::Retrying));
 }
 
 /// Reports the state of the log, unless the source does not answer. Fails only if the log is lost.

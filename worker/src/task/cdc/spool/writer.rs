@@ -6,6 +6,7 @@ use std::time::Duration;
 use common::base::error_code::Code;
 use common::base::id::TableNo;
 use common::cdc::Position;
+use common::stored;
 use connector_base::api::change_stream_and_applier::{
     ChangeEvent, DdlEffect, SPOOL_HEAD_LANE, SPOOL_ROWS, SPOOL_SCHEMA_LANE, SchemaChangeEvent,
 };
@@ -38,7 +39,7 @@ pub struct SpoolHead {
 
 impl SpoolHead {
     pub fn parse(text: Option<&String>) -> Result<Option<SpoolHead>> {
-        text.map(|text| serde_json::from_str(text))
+        text.map(|text| stored::from_json(text.as_bytes()))
             .transpose()
             .map_err(invalid_head)
     }
@@ -61,9 +62,13 @@ impl SpoolHead {
         session: &mut dyn TargetApplier,
         ahead: Option<&TablesAhead>,
     ) -> Result<()> {
-        let mut lanes = vec![(SPOOL_HEAD_LANE, to_json(self)?)];
+        let mut lanes = vec![(SPOOL_HEAD_LANE, stored::to_json(self))];
         if let Some(ahead) = ahead {
-            lanes.push((SPOOL_SCHEMA_LANE, to_json(ahead)?));
+            let tables = ahead
+                .iter()
+                .map(|(no, table)| (no, stored::versioned(table)));
+            let text = serde_json::to_string(&BTreeMap::from_iter(tables)).map_err(invalid_head)?;
+            lanes.push((SPOOL_SCHEMA_LANE, text));
         }
         session.commit(&lanes).await
     }
@@ -71,11 +76,15 @@ impl SpoolHead {
 
 pub fn parse_tables_ahead(lanes: &BTreeMap<u32, String>) -> Result<TablesAhead> {
     let text = lanes.get(&SPOOL_SCHEMA_LANE).map_or("{}", String::as_str);
-    serde_json::from_str(text).map_err(invalid_head)
-}
-
-fn to_json(value: &impl Serialize) -> Result<String> {
-    serde_json::to_string(value).map_err(invalid_head)
+    let tables: BTreeMap<TableNo, serde_json::Value> =
+        serde_json::from_str(text).map_err(invalid_head)?;
+    let read = |(no, table): (TableNo, serde_json::Value)| {
+        Ok((
+            no,
+            stored::from_json(table.to_string().as_bytes()).map_err(invalid_head)?,
+        ))
+    };
+    tables.into_iter().map(read).collect()
 }
 
 /// The reason why the writer has left a change stream.
@@ -366,7 +375,7 @@ impl SpoolWriter {
             return Ok(());
         }
         let mut described = schema.describe(frame.tables());
-        described.trace = trace.map(to_json).transpose()?;
+        described.trace = trace.map(stored::to_json);
         frame.schema = Some(described);
         for text in frame.to_rows()? {
             self.session.append_spool(self.head.next_row, &text).await?;

@@ -12,6 +12,7 @@ use common::protocol::snapshot_task::{
     OutdatedPartitions, SnapshotResult, SnapshotRowCounts, SnapshotTask, SourceActivity,
 };
 use common::protocol::task::{TaskKind, TaskResult};
+use common::schema::RangeKey;
 use common::schema::{KeyRange, WriteCounters};
 use common::throttle::MonitoredSide;
 use common::verify::schema_drift_and_failures;
@@ -168,7 +169,7 @@ async fn discard(
     let table = ctx.table(outdated.table)?;
     let rows = match &outdated.key {
         Some(_) if ranges.is_empty() => return Err(missing_ranges()),
-        Some(key) => target_read_request(ctx, &table, key, ranges),
+        Some(key) => target_read_request(ctx, &table, &RangeKey::values(key.clone()), ranges),
         None => ReadRequest::target(&table),
     };
     row_scope::ensure_discardable(ctx, &table).await?;

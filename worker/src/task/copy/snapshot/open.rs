@@ -161,9 +161,5 @@ fn register_snapshot(ctx: &TaskContext, (snapshot, marker): SnapshotWithMarker) 
     tracing::info!(job = %ctx.lease.job, sessions = opened.sessions, "source snapshot opened");
     let baseline = snapshot.ddl_baseline();
     ctx.shared.snapshots.insert(ctx.lease, snapshot);
-    let opened = TaskResult::Snapshot(SnapshotResult::Opened(opened));
-    match baseline {
-        Some(baseline) => TaskResult::Batch(vec![opened, TaskResult::Noted(vec![baseline])]),
-        None => opened,
-    }
+    TaskResult::Snapshot(SnapshotResult::Opened(opened, baseline))
 }

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use common::assessment::constraint_findings::{ConstraintKind, Violation};
+use common::assessment::constraint_findings::{ConstraintKind, ViolatingRows, Violation};
 use common::assessment::constraint_plan::{Constraint, ConstraintPlan, Probe, plan_constraints};
 use common::assessment::converted_rows::{ConvertedRow, Fit, RowConverter};
 use common::assessment::scanner::ScanContext;
@@ -16,11 +16,9 @@ use common::base::error_code::ErrorClass;
 use common::base::id::TableNo;
 use common::plan::TablePlan;
 use common::protocol::task::TaskResult;
-use common::row::row_hash::RowHash;
 use common::schema::{CellForm, KeyRange, KeySample, TableRef, TableSchema};
 use common::spec::job::Endpoint;
 use common::throttle::{MonitoredSide, ThrottleClass};
-use common::verify::RangeResult;
 use connector_base::api::row_evaluator::RowEvaluator;
 use connector_base::{Connector, Error, MemoryReservation, ReadRequest, Result, TargetTableState};
 use futures::FutureExt;
@@ -94,15 +92,10 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
             .remove(&table.target.place())
             .unwrap_or_default()
         {
-            result
-                .problems
-                .push(Violation::Unchecked.to_problems(&title, 0, Vec::new()));
+            result.push(ViolatingRows::unchecked(title));
         }
     }
-    let examined = |result| TaskResult::Examined(Box::new(result));
-    Ok(TaskResult::Batch(
-        results.into_iter().map(examined).collect(),
-    ))
+    Ok(TaskResult::Violations(results))
 }
 
 /// Returns the tables of a merge's other sources, with the probes that compare rows across sources.
@@ -240,7 +233,7 @@ impl Rows<'_> {
     /// Splits a large table, so that no read holds its snapshot for long.
     async fn requests(self, ctx: &TaskContext) -> Result<Vec<ReadRequest>> {
         let whole = match self {
-            Rows::Copied(table, _) => ReadRequest::source(table, Vec::new(), Vec::new()),
+            Rows::Copied(table, _) => ReadRequest::whole_source(table),
             Rows::Stored(table) => ReadRequest::all_rows(table),
         };
         let table = whole.table.clone();
@@ -257,11 +250,11 @@ impl Rows<'_> {
             Rows::Stored(_) => ctx.target()?.sample_target(table, parts).await?,
         };
         // Each hash class would scan the whole table.
-        if split.bounds.is_empty() || RowHash::from_key(&split.columns).is_some() {
+        if split.bounds.is_empty() || split.key.row_hash().is_some() {
             return Ok(vec![whole]);
         }
         let request = |range: KeyRange| ReadRequest {
-            key: split.columns.clone(),
+            key: split.key.clone(),
             ranges: vec![range],
             ..whole.clone()
         };
@@ -406,8 +399,9 @@ impl ConstraintScan<'_> {
                     table,
                     decoders,
                 };
-                let converter = RowConverter::new(context, &salts, &positions, &request.key)
-                    .map_err(Error::refused)?;
+                let converter =
+                    RowConverter::new(context, &salts, &positions, &request.key.columns)
+                        .map_err(Error::refused)?;
                 request.form = decoders.map_or(table.form, |_| CellForm::Native);
                 project(&mut request, converter.inputs());
                 (
@@ -418,7 +412,7 @@ impl ConstraintScan<'_> {
             }
             Rows::Stored(table) => {
                 for (at, column) in table.copied_columns().enumerate() {
-                    if request.key.contains(&column.name)
+                    if request.key.columns.contains(&column.name)
                         || table.primary_key.contains(&column.name)
                     {
                         positions.insert(at);
@@ -539,8 +533,8 @@ async fn collect_results(
     constraints: &[Constraint],
     log: KeyLog,
     mut gaps: Gaps,
-) -> Result<Vec<RangeResult>> {
-    let mut results = vec![RangeResult::default(); ctx.plan()?.tables.len()];
+) -> Result<Vec<Vec<ViolatingRows>>> {
+    let mut results = vec![Vec::new(); ctx.plan()?.tables.len()];
     for (no, constraint) in constraints.iter().enumerate() {
         if constraint.kind == ConstraintKind::ForeignKey && !gaps.is_open(constraint.key_set) {
             let why = "the keys of its parent could not be evaluated";
@@ -548,9 +542,7 @@ async fn collect_results(
         }
         if let Some(why) = gaps.unchecked.get(&no) {
             let title = format!("{}: {why}", constraint.title);
-            results[constraint.table.0 as usize]
-                .problems
-                .push(Violation::Unchecked.to_problems(&title, 0, Vec::new()));
+            results[constraint.table.0 as usize].push(ViolatingRows::unchecked(title));
         }
     }
     for mut found in log.into_violations(constraints).await? {
@@ -565,10 +557,12 @@ async fn collect_results(
                 found.violation = Violation::LostParent;
             }
         }
-        let problems = found
-            .violation
-            .to_problems(&constraint.title, found.rows, found.examples);
-        results[constraint.table.0 as usize].problems.push(problems);
+        results[constraint.table.0 as usize].push(ViolatingRows {
+            violation: found.violation,
+            constraint: constraint.title.clone(),
+            count: found.rows,
+            examples: found.examples,
+        });
     }
     Ok(results)
 }

@@ -38,7 +38,7 @@ pub async fn run(ctx: &TaskContext, table: &TablePlan, range: PartitionSpec) -> 
         form: decoders.map_or(table.form, |_| CellForm::Native),
         portion: read_ahead::batch_size(ctx),
         room: reservation.clone(),
-        ..ReadRequest::source(table, range.columns, range.ranges)
+        ..ReadRequest::source(table, range.key, range.ranges)
     };
     let mut scan = RangeScan::open(ctx, MonitoredSide::Source, None, source.read(request)).await?;
     while let Some(batch) = scan.next_batch().await? {

@@ -41,7 +41,7 @@ pub async fn run(
         return Err(Error::permanent(Code::Internal, what));
     };
     let no = find_table_number(ctx, &spec.table)?;
-    let range = RangeReader::new(ctx, ctx.table(no)?, spec.columns, spec.ranges, None)?;
+    let range = RangeReader::new(ctx, ctx.table(no)?, spec.key, spec.ranges, None)?;
     let (left, mismatches) = compare_range(&range).await?;
     let mut counts = DifferenceCounts::default();
     if options.dry_run {

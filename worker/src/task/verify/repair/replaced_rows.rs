@@ -79,8 +79,7 @@ fn swap_readers<'a>(
     stored: &TableSchema,
     staging: &TablePlan,
 ) -> Result<(RangeReader<'a>, RangeReader<'a>, bool)> {
-    let reader =
-        |table: &TablePlan| RangeReader::new(ctx, table.clone(), Vec::new(), Vec::new(), None);
+    let reader = |table: &TablePlan| RangeReader::whole_table(ctx, table.clone());
     let (mut old, mut new) = (reader(live)?, reader(staging)?);
     let is_same = |one: &Column, two: &Column| one.name.eq_ignore_ascii_case(&two.name);
     // The user may have dropped a column on the target too.

@@ -16,6 +16,7 @@ use common::protocol::recovery_task::{RecoveryResult, ResyncPart, RewrittenRows}
 use common::protocol::table_sync::SyncMode;
 use common::protocol::task::TaskResult;
 use common::row::digest::Digest;
+use common::schema::RangeKey;
 use common::schema::{CellForm, KeyRange};
 use common::spec::job::JobPurpose;
 use common::throttle::MonitoredSide;
@@ -76,22 +77,22 @@ fn rewrites_all_rows(range: &RangeReader<'_>) -> bool {
 
 /// Returns the columns and bounds of all ranges that a repair job may write in a table; none for the
 /// whole table.
-fn planned_ranges(ctx: &TaskContext, table: &str) -> Result<(Vec<String>, Vec<KeyRange>)> {
+fn planned_ranges(ctx: &TaskContext, table: &str) -> Result<(RangeKey, Vec<KeyRange>)> {
     let JobPurpose::Repair(options) = &ctx.job.spec.purpose else {
         return Ok(Default::default());
     };
-    let (mut columns, mut ranges) = (None, Vec::new());
+    let (mut key, mut ranges) = (None, Vec::new());
     for listed in options.ranges.iter().filter(|it| it.table == table) {
-        if listed.columns.is_empty() || listed.ranges.is_empty() {
+        if listed.key.columns.is_empty() || listed.ranges.is_empty() {
             return Ok(Default::default());
         }
-        if **columns.get_or_insert(&listed.columns) != listed.columns {
+        if **key.get_or_insert(&listed.key) != listed.key {
             let what = format!("the ranges of table {table} have different columns");
             return Err(Error::permanent(Code::RepairPlan, what));
         }
         ranges.extend_from_slice(&listed.ranges);
     }
-    Ok((columns.cloned().unwrap_or_default(), ranges))
+    Ok((key.cloned().unwrap_or_default(), ranges))
 }
 
 /// Returns whether the replay must skip exactly those changes that the part's rows contain. It
@@ -251,7 +252,6 @@ async fn open_writer<'a>(range: &RangeReader<'a>, part: &ResyncPart) -> Result<R
     let mut writer = RepairWriter::new(range, part.lane);
     if ctx.job.spec.purpose.is_migration() && !range.pinned && !range.table.change_key().is_empty()
     {
-        // An older coordinator does not merge the parts that are rejected as a result.
         let keeps_rows = ctx.job.rewrite_stage == RewriteStage::Approved
             && (!range.scope.target.is_all()
                 || !saved_rows::target_only_columns(range).await?.is_empty());

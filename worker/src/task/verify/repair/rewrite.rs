@@ -37,20 +37,15 @@ pub fn comparison_report(
         counts,
         ..RangeResult::default()
     };
-    TaskResult::Batch(
-        [TaskResult::Examined(Box::new(found))]
-            .into_iter()
-            .chain(result)
-            .collect(),
-    )
+    match result {
+        Some(result) => result.with_findings(|findings| findings.compared = Some(found)),
+        None => TaskResult::Examined(Box::new(found)),
+    }
 }
 
 /// Adds the note about saved rows to a part's result. See `RewriteStage::Approved`.
 pub fn rewrite_report(note: Option<String>, result: TaskResult) -> TaskResult {
-    match note {
-        Some(note) => TaskResult::Batch(vec![TaskResult::Noted(vec![note]), result]),
-        None => result,
-    }
+    result.with_findings(|findings| findings.saved_rows = note)
 }
 
 /// The differences that a user has chosen to repair. An empty list selects all.

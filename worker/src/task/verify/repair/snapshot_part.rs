@@ -6,6 +6,7 @@ use std::sync::{Arc, PoisonError};
 use common::base::id::TableNo;
 use common::plan::PartitionSpec;
 use common::protocol::task::TaskResult;
+use common::schema::RangeKey;
 use common::verify::TableRange;
 use connector_base::Result;
 
@@ -50,7 +51,13 @@ async fn rewrite_ranges(
     } else {
         spec.ranges.clone()
     };
-    let mut range = RangeReader::new(ctx, ctx.table(no)?, spec.keys, at_target, None)?;
+    let mut range = RangeReader::new(
+        ctx,
+        ctx.table(no)?,
+        RangeKey::values(spec.keys),
+        at_target,
+        None,
+    )?;
     // The snapshot has stored a protected table, and serves it only by whole partitions.
     let current = ctx
         .shared
@@ -62,7 +69,7 @@ async fn rewrite_ranges(
     };
     let stored = current.protected_partitions.iter().filter(is_own);
     range.snapshot_parts = stored
-        .map(|it| (it.columns.clone(), it.ranges.clone()))
+        .map(|it| (it.key.clone(), it.ranges.clone()))
         .collect();
     if range.table.has_incomparable_column() {
         range.target_hashing = TargetHashing::Distrusted;
@@ -79,11 +86,11 @@ async fn rewrite_ranges(
         range.snapshot_parts = spec
             .ranges
             .iter()
-            .map(|one| (spec.columns.clone(), vec![one.clone()]))
+            .map(|one| (spec.key.clone(), vec![one.clone()]))
             .collect();
     }
     if range.snapshot_parts.is_empty() {
-        range.snapshot_parts.push((spec.columns, spec.ranges));
+        range.snapshot_parts.push((spec.key, spec.ranges));
     }
     let mut writer = RepairWriter::new(&range, lane);
     writer.fence().await?;
@@ -103,6 +110,6 @@ async fn rewrite_ranges(
         .as_ref()
         .map_or(TaskResult::Done, |digests| {
             let digests = digests.lock().unwrap_or_else(PoisonError::into_inner);
-            TaskResult::Batch(digests.iter().copied().map(TaskResult::Digested).collect())
+            TaskResult::Rewritten(digests.clone())
         }))
 }

@@ -163,7 +163,7 @@ async fn changes_match_the_right_row_for_every_key_type() {
         let job = new_job_id();
         run_ddl(&target, ddl_work(&job, 0, 1, TaskKind::Create, &plans)).await;
         for (no, plan) in plans.iter().enumerate() {
-            let all = read_sorted(&source, ReadRequest::source(plan, Vec::new(), Vec::new())).await;
+            let all = read_sorted(&source, ReadRequest::whole_source(plan)).await;
             assert!(all.len() > 1);
             check_key_matching(&target, &job, &plans, no, &all).await;
         }

@@ -124,7 +124,7 @@ async fn check_every_type(port: u16, form: CellForm) {
         let mut plan = plan_of(&inspected, &table.name);
         plan.form = form;
         plan.target.indexes.clear();
-        let all = read_sorted(&source, ReadRequest::source(&plan, Vec::new(), Vec::new())).await;
+        let all = read_sorted(&source, ReadRequest::whole_source(&plan)).await;
         let case = MysqlApplyFixture {
             port,
             name: "ap_types".into(),

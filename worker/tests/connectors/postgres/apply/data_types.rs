@@ -27,7 +27,7 @@ async fn check_every_type(form: CellForm) {
     let (mut tables, mut skipped) = (Vec::new(), Vec::new());
     for table in &inspected.tables {
         let plan = plan(table, form);
-        let request = ReadRequest::source(&plan, Vec::new(), Vec::new());
+        let request = ReadRequest::whole_source(&plan);
         let is_root = table.member == Some(PartitionRole::Root);
         match read_sorted(&end, request).await {
             Err(_) => skipped.push(table.name.clone()),

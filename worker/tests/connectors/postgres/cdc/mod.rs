@@ -149,7 +149,7 @@ pub fn batch_rows(batch: &RowBatch) -> Vec<Row> {
 
 /// Returns all rows from the table reader.
 pub async fn read_table(source: &Postgres, plan: &TablePlan) -> Vec<Row> {
-    let request = ReadRequest::source(plan, Vec::new(), Vec::new());
+    let request = ReadRequest::whole_source(plan);
     let mut reader = source.read(request).await.expect("opened");
     let mut all = Vec::new();
     while let Some(batch) = reader.next().await.expect("read") {

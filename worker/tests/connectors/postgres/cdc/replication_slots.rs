@@ -396,7 +396,7 @@ async fn pinned_read_identifies_the_transactions_in_its_snapshot() {
         "pinned",
         "INSERT INTO t VALUES (1); INSERT INTO t VALUES (2)",
     );
-    let mut pinned = ReadRequest::source(&tables[0], Vec::new(), Vec::new());
+    let mut pinned = ReadRequest::whole_source(&tables[0]);
     pinned.pinned = true;
     let mut reader = source.read(pinned).await.expect("opened");
     let mut read = 0;

@@ -71,7 +71,7 @@ async fn copy_all(source: &Postgres, target: &Postgres, job: &JobUid, plans: &[T
             .sample(plan.source.clone(), 5)
             .await
             .expect("sampled");
-        let (key, ranges) = (sampled.key.columns.clone(), ranges(&sampled));
+        let (key, ranges) = (sampled.key.key.clone(), ranges(&sampled));
         let request = ReadRequest::source(plan, key, ranges);
         let columns = digest_columns(&request);
         let writer = target.writer(txn(job, partition, 1), plan.clone());

@@ -4,6 +4,7 @@
 use common::base::error_code::Code;
 use common::plan::LoadSummary;
 use common::row::batch::RowBatch;
+use common::schema::RangeKey;
 use common::schema::{CanonicalType, CellForm, Column, KeyBound, KeyRange, PartitionRole};
 use connector_base::{BatchSize, Connector, ReadRequest, TargetConnector};
 
@@ -155,7 +156,7 @@ async fn edge_case_values_round_trip_in_binary_format() {
     assert!(plain.cells().eq(mixed.cells()));
     // A counted read starts with COPY, and fetches its other ranges from a portal.
     for bounds in [&[][..], &["2", "2", "4"]] {
-        let mut counted = ReadRequest::source(&plan, vec!["id".into()], split_at(bounds));
+        let mut counted = ReadRequest::source(&plan, id_key(), split_at(bounds));
         (counted.binary, counted.counted) = (true, true);
         assert_eq!(digest(&source, counted).await, loaded.digest);
     }
@@ -201,7 +202,7 @@ fn row_by_row(request: &ReadRequest) -> ReadRequest {
     small.set(1);
     ReadRequest {
         portion: small,
-        key: vec!["id".to_owned()],
+        key: id_key(),
         ranges: split_at(&["2", "2", "4"]),
         ..request.clone()
     }
@@ -234,7 +235,7 @@ async fn throttled_source_reads_only_on_demand() {
     let columns = vec![column("id", "integer", int), column("v", "text", text())];
     let plan = plan(&table("t", columns), CellForm::Native);
     // Ranges after the first are read with COPY, once throttling has ended.
-    let request = ReadRequest::source(&plan, vec!["id".into()], split_at(&["15000"]));
+    let request = ReadRequest::source(&plan, id_key(), split_at(&["15000"]));
     let portion = request.portion.clone();
     portion.set(16 << 10);
     // The first read uses the driver, which checks whether direct protocol connections are also
@@ -278,7 +279,7 @@ async fn canonical_cells_are_as_documented() {
     let mut all = columns();
     all.retain(|column| selected.contains(&column.name.as_str()));
     let plan = plan(&table("hard", all), CellForm::Canonical);
-    let request = ReadRequest::source(&plan, vec!["id".into()], Vec::new());
+    let request = ReadRequest::source(&plan, id_key(), Vec::new());
     let mut reader = source.read(request).await.expect("opened");
     let batch = reader.next().await.expect("read").expect("rows");
     assert!(reader.next().await.expect("read").is_none());
@@ -430,7 +431,7 @@ async fn partitioned_table_is_read_by_leaf_natively_and_by_root_canonically() {
     ] {
         let mut schema = table(name, columns.clone());
         schema.member = member;
-        let request = ReadRequest::source(&plan(&schema, form), Vec::new(), Vec::new());
+        let request = ReadRequest::whole_source(&plan(&schema, form));
         assert_eq!(digest(&source, request).await.rows, rows, "{name} {form:?}");
     }
 }
@@ -445,7 +446,7 @@ async fn dropping_a_reader_ends_its_session() {
     );
     let columns = vec![column("id", "integer", text()), column("x", "text", text())];
     let plan = plan(&table("t", columns), CellForm::Native);
-    let request = ReadRequest::source(&plan, Vec::new(), Vec::new());
+    let request = ReadRequest::whole_source(&plan);
     let mut reader = source.read(request).await.expect("opened");
     let batch = reader.next().await.expect("read").expect("rows");
     assert!(batch.bytes() < 2 << 20, "{} bytes", batch.bytes());
@@ -486,4 +487,8 @@ async fn sql_ascii_bytes_are_copied_unchanged() {
     copy(&source, &target, &plan, txn(&job, 0, 1)).await;
     let shown = "SELECT encode(c::bytea, 'hex') FROM t";
     assert_eq!(server.sql("ascii_t", shown), "ff09e9");
+}
+
+fn id_key() -> RangeKey {
+    RangeKey::values(vec!["id".to_owned()])
 }

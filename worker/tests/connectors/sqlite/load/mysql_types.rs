@@ -259,6 +259,7 @@ fn plan_from_mysql(source: &TableSchema) -> TablePlan {
         there: None,
         notes: Vec::new(),
         servers: None,
+        findings: Default::default(),
     };
     let plan = common::plan::build_plan(catalog, &dummy_spec(), 7, 1).expect("a plan");
     plan.tables.into_iter().next().expect("one table")

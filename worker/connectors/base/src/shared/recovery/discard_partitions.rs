@@ -7,6 +7,7 @@ use common::base::error_code::{Code, Failure};
 use common::base::id::JobUid;
 use common::protocol::snapshot_task::OutdatedPartitions;
 use common::schema::KeyRange;
+use common::schema::RangeKey;
 
 use super::RecoverySession;
 use super::metadata_tables::MetadataTables;
@@ -50,7 +51,7 @@ pub async fn delete_ledger_rows<S: RecoverySession>(
 pub fn row_delete_sql(
     table: &str,
     rows: &ReadRequest,
-    condition: impl Fn(&[String], &KeyRange) -> Option<String>,
+    condition: impl Fn(&RangeKey, &KeyRange) -> Option<String>,
 ) -> Vec<String> {
     let term = |range: &KeyRange| {
         rows.restrict(condition(&rows.key, range))

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use common::base::error_code::Code;
 use common::base::id::JobUid;
 use common::base::limits;
+use common::base::remedy::{Action, Remedy};
 use connector_base::shared::connection::own_statement_counts;
 use connector_base::shared::connection::pool::{self, RecentSetup, Reservation};
 use connector_base::shared::connection::server_instance_pin::{
@@ -171,8 +172,10 @@ impl MysqlHost {
             return error.or_make(role, &name);
         }
         error.failure.what += "; the job needs this database to move and block the others";
-        let fix = format!("CREATE DATABASE {name}; -- it may stay empty; then resume the job");
-        error.failure.fixes.push(fix);
+        let fix = format!("CREATE DATABASE {name}; -- it may stay empty");
+        error
+            .failure
+            .add_remedies([Remedy::step(fix).then(Action::Resume)]);
         error
     }
 

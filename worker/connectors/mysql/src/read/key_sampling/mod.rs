@@ -86,12 +86,12 @@ async fn sample_ranges(
     let used = index.columns_used;
     let bounds = histogram.into_bounds(buckets as u32).into_iter();
     let columns = key.columns[..used].iter();
-    Ok(Some(KeySample {
-        columns: columns.map(|column| column.name.clone()).collect(),
-        bounds: bounds
+    Ok(Some(KeySample::new(
+        columns.map(|column| column.name.clone()).collect(),
+        bounds
             .map(|key| KeyBound(key.bound.0[..used].to_vec()))
             .collect(),
-    }))
+    )))
 }
 
 /// Chooses the primary key, or else a unique key on `NOT NULL` columns. The key is truncated before

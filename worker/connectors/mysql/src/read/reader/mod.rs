@@ -12,8 +12,8 @@ use async_trait::async_trait;
 use common::base::error_code::Code;
 use common::base::limits;
 use common::row::batch::RowBatch;
-use common::row::row_hash::RowHash;
 use common::schema::{CellForm, KeyBound, KeyRange, TableRef};
+use common::schema::{RangeKey, RangeKind};
 use common::verify::split::slice_condition;
 use connector_base::shared::lock_yield::SessionWatch;
 use connector_base::shared::read::null_count::{NullCheck, ServerCounts};
@@ -148,11 +148,8 @@ impl ReadConnection {
     /// Sets the read timeout for a request. A scan that is filtered by a hash instead of by columns
     /// may pass most of the table without finding a row.
     fn allow_silence(&mut self, request: &ReadRequest) {
-        let is_hashed = request
-            .key
-            .iter()
-            .any(|name| request.table.column(name).is_none());
-        let deadline_ms = if is_hashed || request.counted || request.row_condition().is_some() {
+        let is_hashed = request.key.kind != RangeKind::Values;
+        let deadline_ms = if is_hashed || request.counted || request.condition.is_some() {
             scan_deadline_ms(request)
         } else {
             limits::TRANSFER_DEADLINE_MS
@@ -480,7 +477,10 @@ fn select_sql(database: &str, request: &ReadRequest) -> String {
 fn range_queries(database: &str, request: &ReadRequest) -> Vec<String> {
     let select = select_sql(database, request);
     if request.ranges.is_empty() {
-        let clause = request.row_condition().map(|rows| format!(" WHERE {rows}"));
+        let clause = request
+            .condition
+            .as_deref()
+            .map(|rows| format!(" WHERE {rows}"));
         return vec![select + &clause.unwrap_or_default()];
     }
     let conditions = request
@@ -497,25 +497,25 @@ fn range_queries(database: &str, request: &ReadRequest) -> Vec<String> {
 
 /// Returns the SQL condition for one of a request's key ranges or hash classes.
 pub fn request_condition(request: &ReadRequest, range: &KeyRange) -> Option<String> {
-    request.restrict(match RowHash::from_key(&request.key) {
+    request.restrict(match request.key.row_hash() {
         Some(hash) => Some(hash_classes::class_condition(&hash, request, range)),
         None => range_condition(&request.key, range),
     })
 }
 
 /// Returns the SQL condition for `from <= key < until`, or `None` for an unbounded range.
-pub fn range_condition(key: &[String], range: &KeyRange) -> Option<String> {
+pub fn range_condition(key: &RangeKey, range: &KeyRange) -> Option<String> {
     if let Some(condition) = slice_condition(key, range) {
         return Some(condition);
     }
     let from = range
         .from
         .as_ref()
-        .map(|bound| bound_condition(key, bound, ">", ">="));
+        .map(|bound| bound_condition(&key.columns, bound, ">", ">="));
     let until = range
         .until
         .as_ref()
-        .map(|bound| bound_condition(key, bound, "<", "<"));
+        .map(|bound| bound_condition(&key.columns, bound, "<", "<"));
     match (from, until) {
         (None, None) => None,
         (Some(condition), None) | (None, Some(condition)) => Some(condition),
@@ -551,7 +551,7 @@ mod tests {
 
     #[test]
     fn ranges_are_half_open_and_may_name_a_prefix_of_the_key() {
-        let key = ["a".to_owned(), "b".to_owned()];
+        let key = RangeKey::values(vec!["a".to_owned(), "b".to_owned()]);
         let range = KeyRange {
             from: Some(bound(&["1", "2"])),
             until: Some(bound(&["3"])),

@@ -99,7 +99,10 @@ fn count_sql(host: &MysqlHost, request: &ReadRequest) -> String {
 /// Returns a query whose only row has the row count of each table.
 pub fn table_counts_sql(host: &MysqlHost, requests: &[ReadRequest]) -> String {
     let counts = Vec::from_iter(requests.iter().map(|request| {
-        let rows = request.row_condition().map(|it| format!(" WHERE {it}"));
+        let rows = request
+            .condition
+            .as_deref()
+            .map(|it| format!(" WHERE {it}"));
         count_sql(host, request) + &rows.unwrap_or_default()
     }));
     match &counts[..] {

@@ -15,8 +15,8 @@ use async_trait::async_trait;
 use common::base::error_code::Code;
 use common::base::limits;
 use common::row::batch::RowBatch;
+use common::schema::RangeKind;
 use common::schema::{CellForm, Column};
-use common::verify::split::CONDITION_KEY;
 use connector_base::shared::read::null_count::{NullCheck, ServerCounts};
 use connector_base::shared::read::row_count::deadline_ms;
 use connector_base::{BatchSize, Error, ReadRequest, Result, Role, SourceReader};
@@ -244,7 +244,7 @@ impl PostgresReader {
 /// Returns the time for which the server may send nothing. A count, a hash slice or a row condition
 /// may scan the whole table first.
 fn read_deadline_ms(request: &ReadRequest) -> u64 {
-    if request.counted || request.key == [CONDITION_KEY] || request.row_condition().is_some() {
+    if request.counted || request.key.kind == RangeKind::Conditions || request.condition.is_some() {
         deadline_ms(request)
     } else {
         limits::TRANSFER_DEADLINE_MS

@@ -54,7 +54,7 @@ async fn count_in_snapshot(
         ranges: (0..=pages.bounds.len())
             .map(|at| pages.bounds.range(at))
             .collect(),
-        key: pages.columns,
+        key: pages.key,
         ..request.clone()
     };
     let queries = [&range_count_queries(host, &by_pages), range_queries].concat();
@@ -93,7 +93,10 @@ fn table_count_query(host: &PgEndpoint, request: &ReadRequest) -> String {
 /// Returns a query whose only row has the row count of each table.
 pub fn table_counts_sql(host: &PgEndpoint, requests: &[ReadRequest]) -> String {
     let counts = Vec::from_iter(requests.iter().map(|request| {
-        let rows = request.row_condition().map(|it| format!(" WHERE {it}"));
+        let rows = request
+            .condition
+            .as_deref()
+            .map(|it| format!(" WHERE {it}"));
         table_count_query(host, request) + &rows.unwrap_or_default()
     }));
     match &counts[..] {

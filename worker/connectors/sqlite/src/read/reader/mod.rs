@@ -6,6 +6,7 @@ pub(crate) mod row_count;
 use async_trait::async_trait;
 use common::base::error_code::Code;
 use common::row::batch::RowBatch;
+use common::schema::RangeKey;
 use common::schema::{KeyBound, KeyRange, TableSchema};
 use connector_base::shared::read::batch_channel;
 use connector_base::shared::read::null_count::NullCheck;
@@ -227,13 +228,14 @@ pub(crate) fn request_clause(
 /// no affinity, so the comparison uses the column's affinity and collation, as the index does.
 pub fn range_clause(
     table: &TableSchema,
-    key: &[String],
+    key: &RangeKey,
     range: &KeyRange,
 ) -> Result<(String, SqliteParams)> {
     let mut arguments = SqliteParams::default();
     if let Some(condition) = common::verify::split::slice_condition(key, range) {
         return Ok((format!(" WHERE {condition}"), arguments));
     }
+    let key = key.columns.as_slice();
     let mut terms = Vec::new();
     if let Some(from) = &range.from {
         terms.push(bound_condition(key, from, ">=", &mut arguments)?);

@@ -326,6 +326,7 @@ impl CdcTask<'_> {
             there: None,
             notes: Vec::new(),
             servers: None,
+            findings: Default::default(),
         };
         plan::build_plan_among(catalog, spec, 0, 1, buffer.plans())
             .ok()?

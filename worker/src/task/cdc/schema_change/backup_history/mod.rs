@@ -106,7 +106,7 @@ impl CdcTask<'_> {
         for no in &event.tables {
             let table = &buffer.plans()[no.0 as usize].source;
             let (name, place) = (table.full_name(), table.place());
-            let is_absent = changed.get(no).is_some_and(|change| change.gone);
+            let is_absent = changed.get(no).is_some_and(|change| change.is_gone());
             if is_absent {
                 self.source.confirm_gone(&place).await?;
             }
@@ -333,13 +333,7 @@ impl CdcTask<'_> {
                 ),
                 None => "the table was dropped or renamed".to_owned(),
             };
-            Some((
-                no,
-                TableSuspension {
-                    why,
-                    gone: now.is_none(),
-                },
-            ))
+            Some((no, TableSuspension::altered(why, now.is_none())))
         };
         Ok((0u32..)
             .map(TableNo)
@@ -358,10 +352,10 @@ fn record_unreported(buffer: &mut ApplyBuffer<'_>, changed: BTreeMap<TableNo, Ta
             .apart
             .aside
             .get(&no)
-            .is_none_or(|known| change.gone && !known.gone)
+            .is_none_or(|known| change.is_gone() && !known.is_gone())
         {
             let entry = noticed(checkpoint, &change.why);
-            let effect = suspend(checkpoint, no, change.why, change.gone);
+            let effect = suspend(checkpoint, no, change.why.clone(), change.is_gone());
             record(checkpoint, &entry, [name], effect);
         }
     }
@@ -386,7 +380,7 @@ fn suspend(
     checkpoint
         .apart
         .aside
-        .insert(no, TableSuspension { why, gone });
+        .insert(no, TableSuspension::altered(why, gone));
     if gone {
         SchemaChangeEffect::Dropped
     } else {

@@ -1,11 +1,29 @@
-//! The reasons why a table needs a sync, and how a checkpoint records them.
-//!
-//! A stale table is a suspended table whose reason starts with its cause. An older version therefore
-//! sees an ordinary suspension, which a reload resolves.
+//! The reasons why CDC skips a table's changes, and what resumes the table.
 
 use serde::{Deserialize, Serialize};
 
-use super::TableSuspension;
+/// The reason why replication of a table is suspended.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TableSuspension {
+    pub kind: SuspensionKind,
+    /// The explanation for the user.
+    pub why: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SuspensionKind {
+    /// A sync resumes the table.
+    Stale(StaleCause),
+    NeedsReload,
+    /// A reloaded copy may or may not have replaced the table.
+    Swapping,
+    /// The source has dropped or renamed the table.
+    Dropped,
+    /// A schema trace has shown that the source dropped this table, whose rules hide data.
+    TracedDrop,
+    Excluded,
+}
 
 /// The reason why a table's rows must be compared with the source and rewritten.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,26 +56,10 @@ pub enum StaleCause {
 }
 
 impl StaleCause {
-    /// Checkpoints store these names.
-    const NAMES: [(StaleCause, &'static str); 13] = [
-        (StaleCause::Requested, "requested"),
-        (StaleCause::Mismatch, "mismatch"),
-        (StaleCause::MissedCascade, "missed_cascade"),
-        (StaleCause::ChangedCascade, "changed_cascade"),
-        (StaleCause::UntracedCascade, "untraced_cascade"),
-        (StaleCause::CascadeConflict, "cascade_conflict"),
-        (StaleCause::UnusableEvent, "unusable_event"),
-        (StaleCause::FailedReread, "failed_reread"),
-        (StaleCause::UniqueConflict, "unique_conflict"),
-        (StaleCause::Unlogged, "unlogged"),
-        (StaleCause::LostPosition, "lost_position"),
-        (StaleCause::SchemaChange, "schema_change"),
-        (StaleCause::UnfitValue, "unfit_value"),
-    ];
-
-    pub fn name(self) -> &'static str {
-        let found = Self::NAMES.into_iter().find(|(cause, _)| *cause == self);
-        found.expect("every cause has a name").1
+    /// Returns the name that JSON output and messages use.
+    pub fn name(self) -> String {
+        let name = serde_json::json!(self);
+        name.as_str().unwrap_or_default().to_owned()
     }
 
     /// Returns the cause of a stale table that may already need a sync for the reason `earlier`. The
@@ -85,16 +87,39 @@ impl TableSuspension {
     pub fn stale(cause: StaleCause, detail: &str) -> TableSuspension {
         TableSuspension {
             why: format!("stale ({}): {detail}", cause.name()),
-            gone: false,
+            kind: SuspensionKind::Stale(cause),
         }
     }
 
-    /// Returns `None` if the table was dropped or needs a reload.
+    /// Returns the suspension of a table that the source has dropped if `is_gone`, or else altered.
+    pub fn altered(why: String, is_gone: bool) -> TableSuspension {
+        let kind = if is_gone {
+            SuspensionKind::Dropped
+        } else {
+            SuspensionKind::NeedsReload
+        };
+        TableSuspension { why, kind }
+    }
+
+    /// Returns `None` unless a sync resumes the table.
     pub fn stale_cause(&self) -> Option<StaleCause> {
-        let (stored, _) = self.why.strip_prefix("stale (")?.split_once("): ")?;
-        let (cause, _) = StaleCause::NAMES
-            .into_iter()
-            .find(|(_, name)| *name == stored)?;
-        (!self.gone).then_some(cause)
+        match self.kind {
+            SuspensionKind::Stale(cause) => Some(cause),
+            _ => None,
+        }
+    }
+
+    /// Returns whether the table has left the job. The target table keeps its rows.
+    pub fn is_gone(&self) -> bool {
+        use SuspensionKind::{Dropped, Excluded, TracedDrop};
+        matches!(self.kind, Dropped | TracedDrop | Excluded)
+    }
+
+    pub fn into_gone(self) -> TableSuspension {
+        if self.is_gone() {
+            self
+        } else {
+            Self::altered(self.why, true)
+        }
     }
 }

@@ -1,0 +1,30 @@
+//! What inspection finds for the planner besides definitions.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::inventory::Inventory;
+
+/// The planner copies each field into the field of the same name in its `PlanStrategy`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct InspectionFindings {
+    pub inventory: Inventory,
+    /// `None` if the source logs its foreign key cascades.
+    pub untraced_children: Option<BTreeSet<String>>,
+    pub cutover_keys: Option<CutoverKeys>,
+    /// The full names of the source tables whose filter matches no target row.
+    pub claimed_tables: BTreeSet<String>,
+    pub unrelated_databases: Vec<String>,
+}
+
+/// The tables whose foreign keys a CDC job creates only at cutover or completion.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum CutoverKeys {
+    /// The tables with a parent outside the job, whose writers a lagging copy must not constrain.
+    External,
+    /// All tables, because the account cannot disable the target's foreign keys and triggers.
+    All,
+}
