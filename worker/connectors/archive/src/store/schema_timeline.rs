@@ -115,7 +115,7 @@ impl SchemaTimeline {
     }
 }
 
-/// The keys of a schema file that [`BackupSchema`] cannot hold, because its fields are released.
+/// The keys of a schema file besides those of [`BackupSchema`].
 #[derive(Deserialize)]
 pub(crate) struct SchemaExtension {
     pub timeline: Option<SchemaTimeline>,

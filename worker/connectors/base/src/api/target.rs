@@ -364,7 +364,7 @@ pub struct ResolveRequest {
     pub drop_bookkeeping: bool,
     /// Whether the job is completing successfully. See [`TaskKind::Resolve`].
     pub completes: bool,
-    /// The job's number of partitions, or 0 if unknown because an older version started the job.
+    /// The job's number of partitions, or 0 if it is unknown.
     pub partitions: u32,
 }
 

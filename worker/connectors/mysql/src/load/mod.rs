@@ -441,10 +441,8 @@ impl MysqlTableLoader {
             .iter()
             .take(3)
             .map(|(number, message)| {
-                format!(
-                    "{} ({number})",
-                    self.annotate_message(message, batch, first)
-                )
+                let location = self.location_prefix(message, batch, first);
+                format!("{location}{message} ({number})")
             })
             .collect();
         let what = format!(
@@ -466,23 +464,23 @@ impl MysqlTableLoader {
     fn rejection_error(&self, failed: MysqlError, batch: &RowBatch, first: usize) -> Error {
         let mut error = failed.error;
         if error.class == ErrorClass::Permanent {
-            let words = self.annotate_message(&error.failure.what, batch, first);
-            error.failure.what = format!("table {}: {words}", self.table);
+            let location = self.location_prefix(error.server_message(), batch, first);
+            error.failure.what = format!("table {}: {location}{}", self.table, error.failure.what);
         }
         error
     }
 
-    /// Prefixes a server message with the value and row that it refers to.
-    fn annotate_message(&self, message: &str, batch: &RowBatch, first: usize) -> String {
+    /// Returns the value and row that a server message refers to, as a prefix for that message.
+    fn location_prefix(&self, message: &str, batch: &RowBatch, first: usize) -> String {
         let (column, row) = parse_error_location(message);
         let Some(row) = row.and_then(|row| row.checked_sub(1)) else {
-            return message.to_owned();
+            return String::new();
         };
         let location = self.describe_cell(batch, first + row, self.column_index(column));
         if location.is_empty() {
-            return message.to_owned();
+            return String::new();
         }
-        format!("{location}: {message}")
+        format!("{location}: ")
     }
 
     fn column_index(&self, column: Option<&str>) -> Option<usize> {

@@ -32,8 +32,7 @@ pub const OP_DELETE: i64 = 3;
 /// deleted.
 pub const OP_CONFLICT: i64 = 4;
 
-/// The time of a delete entry whose row continues in the next entry. Unlike a further operation
-/// code, it leaves the change table readable for earlier versions.
+/// The time of a delete entry whose row continues in the next entry.
 pub const MOVED_AT: &str = "0";
 
 /// An expression for the Unix time in milliseconds that works in every SQLite version.

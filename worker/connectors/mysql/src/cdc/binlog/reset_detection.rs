@@ -1,8 +1,8 @@
 //! Detects a binlog that was reset and then grew past a saved position. File names, offsets and
 //! GTIDs all repeat after a reset, so a position also records when its file was created.
 //!
-//! The time is stored as the hidden suffix `at CREATED at TIME`. Earlier versions reject an unknown
-//! key, but take the last value of a repeated one.
+//! The time is stored as the suffix `at CREATED at TIME`, of which the position parser takes only the
+//! last value.
 
 use std::collections::BTreeMap;
 

@@ -441,14 +441,17 @@ impl BulkRead {
                 self.conn.request_rows(self.fetch_size()).await?;
                 self.portion.on_the_way(self.conn.round_trip());
             }
-            let lines = &mut self.decoder;
+            let (lines, mut is_undecodable) = (&mut self.decoder, false);
             let read = self.conn.fill(|chunk| {
-                lines.decode(chunk, &mut batch)?;
-                Ok(batch.is_full())
+                let decoded = lines.decode(chunk, &mut batch);
+                is_undecodable = decoded.is_err();
+                decoded.map(|()| batch.is_full())
             });
-            self.status = read
-                .await
-                .map_err(|error| with_table_name(&self.decoder.table, error))?;
+            self.status = match read.await {
+                // The decoder's errors already name the table.
+                Err(error) if !is_undecodable => Err(with_table_name(&self.decoder.table, error)),
+                read => read,
+            }?;
         }
         if let Some(bytes) = batch.bytes().checked_div(batch.rows()) {
             // Empty values also take space in a batch.
@@ -530,10 +533,7 @@ impl CopyOutDecoder {
 }
 
 fn with_table_name(table: &str, mut error: Error) -> Error {
-    let what = &mut error.failure.what;
-    if !what.starts_with(table) {
-        *what = format!("table {table}: {what}");
-    }
+    error.failure.what = format!("table {table}: {}", error.failure.what);
     error
 }
 
