@@ -240,15 +240,8 @@ impl Connector for MysqlConnector {
         request: ReadRequest,
         limit: std::time::Duration,
     ) -> Result<Box<dyn SourceReader>> {
-        let mut session = self.host.open(Role::Source, SessionUse::Read).await?;
-        session.read_deadline_ms = limit.as_millis() as u64;
-        connection::server_variables::limit_query_time(&mut session, limit).await?;
-        Ok(Box::new(reader::MysqlReader::with_condition(
-            session,
-            &self.host.database,
-            &request,
-            "TRUE",
-        )?))
+        let reader = reader::MysqlReader::open_view(&self.host, &request, limit);
+        Ok(Box::new(reader.await?))
     }
 
     async fn read(&self, request: ReadRequest) -> Result<Box<dyn SourceReader>> {

@@ -2,6 +2,7 @@
 //! differences between the two flavors.
 
 mod apply;
+mod bulk_read_client;
 mod cdc;
 pub(crate) mod conformance_backend;
 mod cutover;

@@ -28,7 +28,7 @@ use super::table_applier::MysqlTableApplier;
 use super::{alter_table, foreign_key_row_lookup, reload_table_swap};
 use crate::catalog::inspection::existing_columns_of_each;
 use crate::connection::galera;
-use crate::connection::session::{MysqlHost, MysqlSession};
+use crate::connection::session::{MysqlHost, MysqlSession, SqlSession};
 use crate::ddl::leased_session::MysqlDdlSession;
 use crate::load::partition_writer;
 

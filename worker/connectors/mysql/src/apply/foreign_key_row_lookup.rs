@@ -7,11 +7,12 @@ use common::schema::{CellForm, Column, Engine};
 use connector_base::api::foreign_key_row_search::{
     RowSearch, SearchCondition, columns_at, columns_named, find_table_plan, orphan_condition,
 };
-use connector_base::{ReadRequest, Result, Role};
+use connector_base::{ReadRequest, Result};
 
 use super::row_conditions::RowMatcher;
+use crate::connection::bulk_read_client::TextProtocolClient;
 use crate::connection::quote::{quote_ident, table_name};
-use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
+use crate::connection::session::{MysqlHost, MysqlSession, SqlSession};
 use crate::read::reader::{MysqlReader, read_matching_rows};
 
 /// Returns the target rows that have one of the searched values, or that lack a parent row.
@@ -33,8 +34,14 @@ pub async fn search_target(
         }
     };
     let which = search.clause(plan, Engine::Mysql, &condition);
-    session.read_deadline_ms = search.deadline_ms();
-    read_matching_rows(session, database, &search.request(plan), &which).await
+    read_matching_rows(
+        session,
+        database,
+        &search.request(plan),
+        &which,
+        search.deadline_ms(),
+    )
+    .await
 }
 
 /// Opens a reader for the source rows whose columns `names` equal one of the rows in `values`.
@@ -44,19 +51,19 @@ pub async fn search_source(
     names: &[String],
     values: &RowBatch,
 ) -> Result<MysqlReader> {
-    let session = host.open(Role::Source, SessionUse::Read).await?;
+    let session = TextProtocolClient::open(host).await?;
     let columns = columns_named(&request.table, names);
     let condition = match_any_value(&session, &columns, request.form, values);
     MysqlReader::with_condition(session, &host.database, request, &condition)
 }
 
 fn match_any_value(
-    session: &MysqlSession,
+    session: &dyn SqlSession,
     columns: &[&Column],
     form: CellForm,
     values: &RowBatch,
 ) -> String {
     let cells: Vec<Option<&[u8]>> = values.cells().collect();
     let rows: Vec<&[Option<&[u8]>]> = cells.chunks(columns.len().max(1)).collect();
-    RowMatcher::from_columns(columns, form).match_any_key(&rows, session.info.mariadb)
+    RowMatcher::from_columns(columns, form).match_any_key(&rows, session.info().mariadb)
 }

@@ -1,32 +1,35 @@
-//! A minimal text protocol client for bulk reads. It copies values straight from the socket buffer
-//! into row batches, without allocating per row or value.
+//! The client for all bulk reads and binlog dumps. It copies values straight from the socket buffer into
+//! row batches, whereas the driver allocates per row and per value.
 //!
-//! It supports only session setup and text statements, and shares `mysql_common` with the
-//! driver. If anything more is needed, such as compression or another authentication method,
-//! [`TextProtocolClient::open`] returns `None`, and the driver reads the rows or reports the error.
+//! It supports only text statements. Authentication and compression use `mysql_common`, and the choice of
+//! the host and the session settings are those of driver sessions.
 
 use std::io;
-use std::time::Duration;
 
+use async_trait::async_trait;
+use common::base::error_code::Code;
 use common::base::limits;
 use common::row::batch::RowBatch;
 use connector_base::shared::connection::buffered_socket::BufferedSocket;
 use connector_base::shared::connection::own_statement_counts;
 use connector_base::shared::connection::pool::{self, PoolTicket};
-use connector_base::shared::connection::server_instance_pin::{InstanceObservation, number_column};
+use connector_base::shared::connection::server_instance_pin::InstanceObservation;
 use connector_base::shared::lock_yield::SessionWatch;
-use connector_base::{MemoryReservation, Result, Role};
+use connector_base::shared::recovery::StatementOutput;
+use connector_base::{Error, MemoryReservation, Result, Role};
 use futures::FutureExt;
 use mysql_async::consts::{CapabilityFlags, StatusFlags};
-use tokio::time::timeout;
+use mysql_common::io::ParseBuf;
 
-use super::handshake::AuthenticatedConnection;
+use super::handshake::{AuthenticatedConnection, MysqlConnectOptions};
 use super::packet_framing::{
-    END, ERROR, HEADER, OK, PACKET_MAX, frame_packet, parse_error_packet, payload_length,
-    read_packet, send_packet,
+    END, ERROR, HEADER, OK, PACKET_MAX, frame_command, parse_error_packet, payload_length,
+    read_packet,
 };
-use super::session::instance_identity::{GALERA_INSTANCE_QUERY, INSTANCE_QUERY};
-use super::session::{self, MysqlHost, SessionUse, session_setup_sql};
+use super::quote::sql_to_utf8;
+use super::session::{
+    Connect, MysqlHost, MysqlServerInfo, SessionUse, SqlSession, TextRow, apply_settings,
+};
 use super::table_tracking::watch_statement;
 use crate::error::{MysqlError, classify};
 
@@ -35,100 +38,139 @@ const COM_QUERY: u8 = 3;
 /// The first byte of a NULL value.
 const NULL: u8 = 0xfb;
 
-/// A connection that reads query results directly into row batches, bypassing the driver.
+/// A connection that reads query results directly into row batches.
 pub struct TextProtocolClient {
-    wire: BufferedSocket,
-    capabilities: CapabilityFlags,
-    name: String,
+    pub(crate) wire: BufferedSocket,
+    pub(crate) capabilities: CapabilityFlags,
+    host: Box<MysqlHost>,
+    info: MysqlServerInfo,
     role: Role,
     /// The permission to return to the pool, which a change of the session's settings revokes.
     ticket: Option<PoolTicket>,
-    /// The server that this connection reached, if a job has asked.
+    /// The server that this connection reached, once the session is set up.
     instance: Option<InstanceObservation>,
-    /// The server's status after the last complete result.
-    status: StatusFlags,
+    /// Whether the response to the last command has been read to its end.
+    is_ready: bool,
+    is_in_transaction: bool,
+    /// The number of columns of the current result, or 0 for a statement that returns no rows.
+    columns: usize,
     /// Whether the last complete set of rows came with warnings.
     pub(crate) has_warnings: bool,
-    connection_id: u64,
     pub(crate) watch: SessionWatch,
 }
 
-/// A pooled client. Dropping it sends `COM_QUIT`, so that the server logs no aborted connection.
-struct IdleClient(Option<TextProtocolClient>);
-
-impl Drop for IdleClient {
+impl Drop for TextProtocolClient {
     fn drop(&mut self) {
-        if let Some(client) = &mut self.0 {
-            // The server counts COM_QUIT in `Questions`.
-            own_statement_counts::record_statement(&client.name);
-            let _ = send_packet(&mut client.wire, 0, &[COM_QUIT]).now_or_never();
+        // COM_QUIT keeps the server from logging an aborted connection, and counts in `Questions`.
+        if self.is_ready && tokio::runtime::Handle::try_current().is_ok() {
+            own_statement_counts::record_statement(&self.host.name);
+            let _ = self.send_command(&[COM_QUIT]).now_or_never();
         }
+    }
+}
+
+#[async_trait]
+impl Connect for TextProtocolClient {
+    async fn connect(
+        options: &MysqlConnectOptions,
+        host: &MysqlHost,
+        role: Role,
+    ) -> mysql_async::Result<Self> {
+        let AuthenticatedConnection { wire, capabilities } = options.connect().await?;
+        Ok(TextProtocolClient {
+            wire,
+            capabilities,
+            host: Box::new(host.clone()),
+            info: MysqlServerInfo::default(),
+            role,
+            ticket: None,
+            instance: None,
+            is_ready: true,
+            is_in_transaction: false,
+            columns: 0,
+            has_warnings: false,
+            watch: SessionWatch::default(),
+        })
+    }
+
+    async fn set_up(
+        &mut self,
+        host: &MysqlHost,
+        purpose: SessionUse,
+    ) -> std::result::Result<(), MysqlError> {
+        let (info, instance) = apply_settings(self, host, purpose).await?;
+        self.watch = SessionWatch::new(host, info.connection_id);
+        (self.info, self.instance) = (info, Some(instance));
+        Ok(())
+    }
+}
+
+/// Timeouts limit the time for which the server may send nothing. Affected rows are not reported.
+#[async_trait]
+impl SqlSession for TextProtocolClient {
+    fn host(&self) -> &MysqlHost {
+        &self.host
+    }
+
+    fn info(&self) -> &MysqlServerInfo {
+        &self.info
+    }
+
+    async fn query_with_timeout(
+        &mut self,
+        sql: &str,
+        deadline_ms: u64,
+    ) -> std::result::Result<Vec<TextRow>, MysqlError> {
+        let mut outputs = self.run_statements(&[sql.to_owned()], deadline_ms).await?;
+        Ok(outputs.swap_remove(0).rows)
+    }
+
+    async fn collect_outputs(
+        &mut self,
+        statements: &[String],
+        deadline_ms: u64,
+        outputs: &mut Vec<StatementOutput>,
+    ) -> std::result::Result<(), MysqlError> {
+        let usual_ms = std::mem::replace(&mut self.wire.read_deadline_ms, deadline_ms);
+        let ran = async {
+            for at in 0..statements.len() {
+                match at {
+                    0 => self.start(&statements.join("; ")).await?,
+                    _ => self.read_response().await?,
+                }
+                let rows = self.read_rows().await?;
+                outputs.push(StatementOutput { affected: 0, rows });
+            }
+            Ok(())
+        };
+        let ran = ran.await;
+        self.wire.read_deadline_ms = usual_ms;
+        ran
     }
 }
 
 impl TextProtocolClient {
-    /// Returns a pooled or new client with the settings for [`SessionUse::Read`]. Returns `None` if the
-    /// caller must fall back to the driver.
-    pub async fn open(host: &MysqlHost, role: Role) -> Option<TextProtocolClient> {
-        if host.options.compress {
-            return None;
-        }
-        if let Some((mut idle, ticket)) = host.pool.take::<IdleClient>(None).await
-            && let Some(mut rows) = idle.0.take()
-            && rows.wire.is_idle()
-            && rows.confirm_instance(host).await.is_some()
+    /// Returns a pooled or new client with the settings for [`SessionUse::Read`].
+    pub async fn open(host: &MysqlHost) -> Result<TextProtocolClient> {
+        if let Some((mut client, ticket)) = host.pool.take::<TextProtocolClient>(None).await
+            && client.wire.is_idle()
+            && client.serves(host)
         {
-            (rows.role, rows.ticket) = (role, Some(ticket));
-            rows.watch = SessionWatch::new(host, rows.connection_id);
-            return Some(rows);
+            (*client.host, client.ticket) = (host.clone(), Some(ticket));
+            client.watch = SessionWatch::new(host, client.info.connection_id);
+            return Ok(client);
         }
-        TextProtocolClient::connect(host, role).await
+        let connecting = host.connect_session(Role::Source, SessionUse::Read);
+        let mut client: TextProtocolClient = Box::pin(connecting).await?;
+        client.ticket = Some(host.pool.new_ticket());
+        Ok(client)
     }
 
-    /// Like [`TextProtocolClient::open`], but always opens a new, uncompressed connection.
-    pub async fn connect(host: &MysqlHost, role: Role) -> Option<TextProtocolClient> {
-        let deadline = Duration::from_millis(limits::CONNECT_DEADLINE_MS);
-        let opening = timeout(deadline, host.options.chosen()?.connect());
-        let AuthenticatedConnection {
-            wire,
-            capabilities,
-            version,
-        } = opening.await.ok()?.ok()?;
-        let mut rows = TextProtocolClient {
-            wire,
-            capabilities,
-            name: host.name.clone(),
-            role,
-            ticket: None,
-            instance: None,
-            status: StatusFlags::empty(),
-            has_warnings: false,
-            connection_id: 0,
-            watch: SessionWatch::default(),
-        };
-        let mariadb = version.contains("MariaDB");
-        let settings = session_setup_sql(mariadb, &version, SessionUse::Read, "READ COMMITTED");
-        let galera = session::may_be_galera(&version).then_some(session::GALERA_SYNC_WAIT);
-        let statements: Vec<&str> = settings.iter().map(String::as_str).chain(galera).collect();
-        // A proxy invents the ID in the greeting. LIMIT overrides `sql_select_limit`.
-        let sql = format!("SELECT CONNECTION_ID() LIMIT 1; {}", statements.join("; "));
-        let id = rows
-            .row_with_timeout(&sql, 1, limits::STATEMENT_DEADLINE_MS)
-            .await
-            .ok()?;
-        rows.connection_id = number_column(&id, 0);
-        for _ in 0..settings.len() {
-            rows.read_response().await.ok()?;
-        }
-        if galera.is_some() {
-            // Servers without Galera reject this. A connection error shows up on the next
-            // statement.
-            let _ = rows.read_response().await;
-        }
-        rows.confirm_instance(host).await?;
-        rows.watch = SessionWatch::new(host, rows.connection_id);
-        rows.ticket = Some(host.pool.new_ticket());
-        Some(rows)
+    /// Returns whether a pooled client has the database of `host`, on the server that the job expects.
+    fn serves(&self, host: &MysqlHost) -> bool {
+        let pinned = host.instance.as_ref().zip(self.instance.as_ref());
+        self.host.database == host.database
+            && pinned.is_none_or(|(pin, instance)| pin.recognizes(instance))
     }
 
     /// Sets the time for which the server may send nothing.
@@ -146,12 +188,24 @@ impl TextProtocolClient {
     pub async fn start(&mut self, sql: &str) -> std::result::Result<(), MysqlError> {
         watch_statement(&self.watch, sql);
         self.ticket.take_if(|_| pool::changes_session(sql));
-        let mut command = Vec::with_capacity(sql.len() + 1);
-        command.push(COM_QUERY);
-        command.extend_from_slice(sql.as_bytes());
-        let sent = send_packet(&mut self.wire, 0, &command).await;
-        sent.map_err(|error| self.classify_error(&error.into()))?;
+        let command = [&[COM_QUERY], sql.as_bytes()].concat();
+        self.send_command(&command).await?;
         self.read_response().await
+    }
+
+    /// Sends a command. Fails after a timeout or an unfinished read, whose response could otherwise be
+    /// taken for that of this command.
+    pub async fn send_command(&mut self, command: &[u8]) -> std::result::Result<(), MysqlError> {
+        let sent = async {
+            if !std::mem::take(&mut self.is_ready) {
+                return Err(io::Error::other("the previous statement has not finished"));
+            }
+            self.wire
+                .send(&frame_command(command, self.capabilities)?)
+                .await
+        };
+        let sent = sent.await;
+        sent.map_err(|error| self.classify_error(&error.into()))
     }
 
     /// Sends requests that neither return nor change rows in one round trip, and returns the server's
@@ -163,18 +217,17 @@ impl TextProtocolClient {
     ) -> std::result::Result<Vec<Option<MysqlError>>, MysqlError> {
         self.set_read_deadline(deadline_ms);
         self.watch.set_active();
+        self.is_ready = false;
         let exchange = async {
             let mut packets = Vec::new();
             for sql in requests {
-                packets.extend(frame_packet(
-                    0,
-                    &[&[COM_QUERY][..], sql.as_bytes()].concat(),
-                )?);
+                let command = [&[COM_QUERY], sql.as_bytes()].concat();
+                packets.extend(frame_command(&command, self.capabilities)?);
             }
             self.wire.send(&packets).await?;
             let mut errors = Vec::new();
             while errors.len() < requests.len() {
-                own_statement_counts::record_statement(&self.name);
+                own_statement_counts::record_statement(&self.host.name);
                 let packet = read_packet(&mut self.wire).await?;
                 let has_more =
                     parse_status(&packet).contains(StatusFlags::SERVER_MORE_RESULTS_EXISTS);
@@ -191,74 +244,57 @@ impl TextProtocolClient {
         };
         let errors = exchange.await;
         self.watch.set_idle();
+        self.is_ready = errors.is_ok();
         errors.map_err(|error: io::Error| self.classify_error(&error.into()))
-    }
-
-    /// Ends the session without returning it to the pool.
-    pub(crate) fn close(self) {
-        drop(IdleClient(Some(self)));
     }
 
     /// Reads the response to the next of the statements that were sent, up to the first row.
     pub async fn read_response(&mut self) -> std::result::Result<(), MysqlError> {
-        own_statement_counts::record_statement(&self.name);
+        own_statement_counts::record_statement(&self.host.name);
         let started = async {
             let first = read_packet(&mut self.wire).await?;
             match first.first() {
                 Some(&OK) => {
-                    self.status = parse_status(&first);
+                    self.columns = 0;
+                    self.end_result(parse_status(&first));
                     return Ok(());
                 }
-                Some(&ERROR) => return Err(self.server_error(&first)),
+                Some(&ERROR) => {
+                    self.is_ready = true;
+                    return Err(self.server_error(&first));
+                }
                 _ => {}
             }
-            // Skip the column definitions, which are already known.
+            let columns = ParseBuf(&first).checked_eat_lenenc_int();
+            self.columns = columns.ok_or(io::Error::from(io::ErrorKind::InvalidData))? as usize;
+            // Skip the column definitions, which callers already know.
             while !is_eof(&read_packet(&mut self.wire).await?) {}
             Ok(())
         };
         started.await.map_err(|error| self.classify_error(&error))
     }
 
-    /// Returns `None` if the connection reached a different server instance than the job expects.
-    async fn confirm_instance(&mut self, host: &MysqlHost) -> Option<()> {
-        let Some(pin) = &host.instance else {
-            return Some(());
-        };
-        if let Some(instance) = &self.instance {
-            return pin.recognizes(instance).then_some(());
-        }
-        for sql in [INSTANCE_QUERY, GALERA_INSTANCE_QUERY] {
-            let row = self
-                .row_with_timeout(sql, 2, limits::STATEMENT_DEADLINE_MS)
-                .await
-                .ok()?;
-            if pin.recognizes(self.instance.insert(InstanceObservation::parse(&row))) {
-                return Some(());
-            }
-        }
-        None
+    fn end_result(&mut self, status: StatusFlags) {
+        self.is_ready = !status.contains(StatusFlags::SERVER_MORE_RESULTS_EXISTS);
+        self.is_in_transaction = status.contains(StatusFlags::SERVER_STATUS_IN_TRANS);
     }
 
-    /// Runs a query that returns one row of `columns` values, with the given timeout.
-    pub async fn row_with_timeout(
-        &mut self,
-        select: &str,
-        columns: usize,
-        deadline_ms: u64,
-    ) -> Result<Vec<Option<String>>> {
-        let usual_ms = std::mem::replace(&mut self.wire.read_deadline_ms, deadline_ms);
-        self.start(select).await?;
-        let cells = self.read_cells(columns).await?;
-        self.wire.read_deadline_ms = usual_ms;
-        Ok(cells)
+    /// Returns the rows of a small result that has started.
+    pub async fn read_rows(&mut self) -> std::result::Result<Vec<TextRow>, MysqlError> {
+        let (mut rows, mut has_ended) = (Vec::new(), self.columns == 0);
+        while !has_ended {
+            let mut batch = RowBatch::new(self.columns);
+            has_ended = self.fill(&mut batch, |_, _| Ok(())).await?;
+            let text = |cell: Option<&[u8]>| cell.map(|cell| sql_to_utf8(cell.to_vec()));
+            let cells = Vec::from_iter(batch.cells().map(text));
+            rows.extend(cells.chunks(self.columns).map(<[_]>::to_vec));
+        }
+        Ok(rows)
     }
 
-    /// Returns the cells of a small result that has started.
-    pub async fn read_cells(&mut self, columns: usize) -> Result<Vec<Option<String>>> {
-        let mut row = RowBatch::new(columns);
-        self.fill(&mut row, |_, _| Ok(())).await?;
-        let text = |cell: &[u8]| String::from_utf8_lossy(cell).into_owned();
-        Ok(row.cells().map(|cell| cell.map(text)).collect())
+    /// Runs a query with a small result, and returns the cells of all its rows.
+    pub async fn cells(&mut self, sql: &str) -> Result<TextRow> {
+        Ok(self.query_rows(sql).await?.concat())
     }
 
     /// Appends rows to `batch` until it is full, and returns true if the result has ended. `validate`
@@ -267,19 +303,18 @@ impl TextProtocolClient {
         &mut self,
         batch: &mut RowBatch,
         validate: impl Fn(usize, &[u8]) -> Result<()>,
-    ) -> Result<bool> {
+    ) -> std::result::Result<bool, MysqlError> {
         while !batch.is_full() {
             let mut taken = 0;
             let mut ended = None;
             while let Some(row) = next_packet(&self.wire.buffered()[taken..]) {
                 match row.first() {
                     Some(&END) if is_eof(row) => {
-                        self.status = parse_status(row);
                         self.has_warnings = matches!(row, [_, low, high, ..] if (low | high) != 0);
-                        ended = Some(Ok(()));
+                        ended = Some(Ok(parse_status(row)));
                     }
                     Some(&ERROR) => ended = Some(Err(self.server_error(row))),
-                    _ => decode_row(row, batch, &validate)?,
+                    _ => decode_row(row, batch, &validate).map_err(client_error)?,
                 }
                 taken += HEADER + row.len();
                 if ended.is_some() || batch.is_full() {
@@ -288,8 +323,14 @@ impl TextProtocolClient {
             }
             self.wire.consume(taken);
             match ended {
-                Some(Ok(())) => return Ok(true),
-                Some(Err(error)) => return Err(self.classify_error(&error).into()),
+                Some(Ok(status)) => {
+                    self.end_result(status);
+                    return Ok(true);
+                }
+                Some(Err(error)) => {
+                    self.is_ready = true;
+                    return Err(self.classify_error(&error));
+                }
                 None if taken > 0 => {}
                 None => self.wait_for_packet(batch, &validate).await?,
             }
@@ -303,7 +344,7 @@ impl TextProtocolClient {
         &mut self,
         batch: &mut RowBatch,
         validate: &impl Fn(usize, &[u8]) -> Result<()>,
-    ) -> Result<()> {
+    ) -> std::result::Result<(), MysqlError> {
         let waited = async {
             self.wire.fill_to(HEADER).await?;
             let length = payload_length(self.wire.buffered());
@@ -317,7 +358,7 @@ impl TextProtocolClient {
         };
         let waited = waited.await;
         match waited.map_err(|error: io::Error| self.classify_error(&error.into()))? {
-            Some(row) => decode_row(&row, batch, validate),
+            Some(row) => decode_row(&row, batch, validate).map_err(client_error),
             None => Ok(()),
         }
     }
@@ -328,27 +369,15 @@ impl TextProtocolClient {
         self.watch = SessionWatch::default();
         self.set_read_deadline(limits::TRANSFER_DEADLINE_MS);
         self.wire.reservation = MemoryReservation::default();
-        let ticket = self.ticket.take();
-        let mut idle = IdleClient(Some(self));
-        let Some(ticket) = ticket else { return };
+        let Some(ticket) = self.ticket.take().filter(|_| self.is_ready) else {
+            return;
+        };
         ticket.put(async move {
-            let client = idle.0.as_mut()?;
-            if client
-                .status
-                .contains(StatusFlags::SERVER_MORE_RESULTS_EXISTS)
-            {
-                return None;
+            if self.is_in_transaction {
+                self.start("ROLLBACK").await.ok()?;
             }
-            if client.status.contains(StatusFlags::SERVER_STATUS_IN_TRANS) {
-                client.start("ROLLBACK").await.ok()?;
-            }
-            Some(idle)
+            Some(self)
         });
-    }
-
-    /// Returns the underlying connection, for commands such as a binlog dump.
-    pub fn into_wire(self) -> (BufferedSocket, CapabilityFlags) {
-        (self.wire, self.capabilities)
     }
 
     fn server_error(&self, packet: &[u8]) -> mysql_async::Error {
@@ -356,8 +385,12 @@ impl TextProtocolClient {
     }
 
     fn classify_error(&self, error: &mysql_async::Error) -> MysqlError {
-        classify(error, &self.name, self.role)
+        classify(error, &self.host.name, self.role)
     }
+}
+
+fn client_error(error: Error) -> MysqlError {
+    MysqlError { number: 0, error }
 }
 
 /// Returns the payload of the first packet in `bytes` if it is complete and does not continue in
@@ -392,7 +425,7 @@ fn decode_row(
     let broken = || {
         let what =
             "the server sent a malformed row packet that does not match the result's columns";
-        connector_base::Error::transient(common::base::error_code::Code::Unreachable, what)
+        Error::transient(Code::Unreachable, what)
     };
     for at in 0..batch.columns() {
         let (first, after) = row.split_first().ok_or_else(broken)?;

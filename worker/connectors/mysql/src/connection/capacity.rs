@@ -6,8 +6,8 @@ use connector_base::Result;
 use connector_base::shared::connection::connection_limit;
 use connector_base::shared::connection::server_instance_pin::{number_column, text_column};
 
-use super::session::MysqlSession;
 use super::session::instance_identity::INSTANCE_QUERY;
+use super::session::{MysqlSession, SqlSession};
 
 pub async fn server_capacity(session: &mut MysqlSession) -> Result<ServerCapacity> {
     // The session's `max_user_connections` is the account's limit, or else the global one.

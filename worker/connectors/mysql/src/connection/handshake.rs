@@ -18,12 +18,15 @@ use connector_base::shared::connection::socket_relay::{self, LocalSocket};
 use connector_base::shared::tls::{self, TlsConfig};
 use mysql_async::consts::CapabilityFlags;
 use mysql_async::{Compression, Conn, DriverError, Error, OptsBuilder, Result};
+use mysql_common::crypto;
 use mysql_common::io::ParseBuf;
 use mysql_common::packets::{AuthPlugin, AuthSwitchRequest, HandshakePacket, HandshakeResponse};
 use mysql_common::proto::MySerialize;
 use secrecy::{ExposeSecret, SecretString};
 
-use super::packet_framing::{END, ERROR, OK, parse_error_packet, read_packet, send_packet};
+use super::packet_framing::{
+    END, ERROR, OK, decompress_frame, parse_error_packet, read_packet, send_packet,
+};
 use super::tls_options::MysqlSslMode;
 
 /// ER_ACCESS_DENIED_ERROR, which an account with `REQUIRE SSL` also gets without TLS.
@@ -33,6 +36,10 @@ const INSECURE_TRANSPORT: u16 = 3159;
 /// The `caching_sha2_password` response that reports successful authentication from the cache.
 const FAST_AUTH_SUCCESS: &[u8] = &[1, 3];
 const PERFORM_FULL_AUTH: &[u8] = &[1, 4];
+/// Asks `caching_sha2_password` for the RSA key with which to encrypt the password.
+const REQUEST_PUBLIC_KEY: u8 = 2;
+/// The first byte of a packet with data from the server's authentication plugin.
+const MORE_DATA: u8 = 1;
 /// The authentication plugins to which a client sends the password itself. Sterna does that only over TLS.
 const CLEARTEXT_PLUGINS: [&[u8]; 2] = [b"mysql_clear_password", b"sha256_password"];
 /// An SSLRequest consists of the first bytes of a HandshakeResponse.
@@ -66,7 +73,7 @@ pub struct MysqlConnectOptions {
     pub password: Password,
     pub mode: MysqlSslMode,
     pub tls: TlsConfig,
-    /// Whether the driver compresses the protocol with zlib.
+    /// Whether the protocol is compressed with zlib.
     pub compress: bool,
 }
 
@@ -74,7 +81,6 @@ pub struct MysqlConnectOptions {
 pub struct AuthenticatedConnection {
     pub wire: BufferedSocket,
     pub capabilities: CapabilityFlags,
-    pub version: String,
 }
 
 impl MysqlConnectOptions {
@@ -106,7 +112,7 @@ impl MysqlConnectOptions {
         .await
     }
 
-    /// Connects without the driver. Fails for authentication exchanges that only the driver implements.
+    /// Connects without the driver. The caller sets the deadline.
     pub async fn connect(&self) -> Result<AuthenticatedConnection> {
         self.negotiate(|encrypt, password| async move {
             let password = password.as_ref().map(|password| password.expose_secret());
@@ -243,7 +249,9 @@ impl MysqlConnectOptions {
     ) -> Result<AuthenticatedConnection> {
         let (wire, greeting) = self.open_socket(encrypt).await?;
         let greeting = ParseBuf(&greeting).parse::<HandshakePacket>(())?;
-        let capabilities = greeting.capabilities() & BULK_CAPABILITIES;
+        let mut wanted = BULK_CAPABILITIES;
+        wanted.set(CapabilityFlags::CLIENT_COMPRESS, self.compress);
+        let capabilities = greeting.capabilities() & wanted;
         let plugin = match greeting.auth_plugin() {
             Some(AuthPlugin::CachingSha2Password) => AuthPlugin::CachingSha2Password,
             _ => AuthPlugin::MysqlNativePassword,
@@ -268,13 +276,12 @@ impl MysqlConnectOptions {
         )
         .serialize(&mut response);
         let mut wire = self.send_response(wire, response, encrypt).await?;
-        self.authenticate(&mut wire, encrypt, password).await?;
-        let version = String::from_utf8_lossy(greeting.server_version_ref()).into_owned();
-        Ok(AuthenticatedConnection {
-            wire,
-            capabilities,
-            version,
-        })
+        self.authenticate(&mut wire, encrypt, password, nonce)
+            .await?;
+        if capabilities.contains(CapabilityFlags::CLIENT_COMPRESS) {
+            wire.decode_with(decompress_frame);
+        }
+        Ok(AuthenticatedConnection { wire, capabilities })
     }
 
     /// Connects and returns the server's greeting.
@@ -326,28 +333,40 @@ impl MysqlConnectOptions {
         wire: &mut BufferedSocket,
         encrypted: bool,
         password: Option<&str>,
+        mut nonce: Vec<u8>,
     ) -> Result<()> {
-        let unsupported = || io::Error::from(io::ErrorKind::Unsupported).into();
-        let mut sequence = 1 + u8::from(encrypted);
+        let (mut sequence, mut awaits_key) = (1 + u8::from(encrypted), false);
         loop {
             let request = receive(wire).await?;
             let response = match request.as_slice() {
                 [OK, ..] => return Ok(()),
                 FAST_AUTH_SUCCESS => continue,
                 PERFORM_FULL_AUTH if encrypted || self.socket.is_some() => cleartext(password),
+                PERFORM_FULL_AUTH => {
+                    awaits_key = true;
+                    vec![REQUEST_PUBLIC_KEY]
+                }
+                [MORE_DATA, key @ ..] if awaits_key => {
+                    let masked = cleartext(password).into_iter().zip(nonce.iter().cycle());
+                    crypto::encrypt(&Vec::from_iter(masked.map(|(byte, mask)| byte ^ mask)), key)
+                }
                 _ if asks_for_cleartext(&request) && encrypted => cleartext(password),
                 _ if asks_for_cleartext(&request) => {
                     return Err(DriverError::CleartextPluginDisabled.into());
                 }
                 [END, _, ..] => {
                     let switch = ParseBuf(&request).parse::<AuthSwitchRequest>(())?;
-                    let (plugin, mut nonce) = (switch.auth_plugin(), switch.plugin_data().to_vec());
+                    let plugin = switch.auth_plugin();
+                    nonce = switch.plugin_data().to_vec();
                     match plugin {
                         AuthPlugin::MysqlNativePassword | AuthPlugin::CachingSha2Password => {}
                         // The 32-byte nonce is random, and the parser mistakes a trailing zero for
                         // a terminator.
                         AuthPlugin::Ed25519 => nonce.resize(32, 0),
-                        _ => return Err(unsupported()),
+                        _ => {
+                            let name = String::from_utf8_lossy(plugin.as_bytes()).into_owned();
+                            return Err(DriverError::UnknownAuthPlugin { name }.into());
+                        }
                     }
                     plugin
                         .gen_data(password, &nonce)
@@ -355,7 +374,8 @@ impl MysqlConnectOptions {
                         .unwrap_or_default()
                         .to_vec()
                 }
-                _ => return Err(unsupported()),
+                [END] => return Err(DriverError::MysqlOldPasswordDisabled.into()),
+                _ => return Err(DriverError::UnexpectedPacket { payload: request }.into()),
             };
             sequence = sequence.wrapping_add(2);
             send_packet(wire, sequence, &response).await?;

@@ -17,7 +17,7 @@ use connector_base::{Result, Role};
 
 use super::quote::quote_ident;
 use super::server_variables::{current_account, global_variable};
-use super::session::{MysqlHost, MysqlSession, SessionUse, TextRow};
+use super::session::{MysqlHost, MysqlSession, SessionUse, SqlSession, TextRow};
 use super::table_tracking::{full_name, mentions_table};
 use crate::error::LOCK_WAIT_TIMEOUT;
 

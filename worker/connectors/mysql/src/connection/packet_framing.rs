@@ -2,10 +2,12 @@
 
 use std::io;
 
+use bytes::BytesMut;
 use connector_base::shared::connection::buffered_socket::BufferedSocket;
 use mysql_async::consts::CapabilityFlags;
 use mysql_common::io::ParseBuf;
 use mysql_common::packets::ErrPacket;
+use mysql_common::proto::codec::{self, CompDecoder};
 
 /// Maximum payload length of a packet. A payload of exactly this length continues in the next
 /// packet.
@@ -24,25 +26,35 @@ pub fn parse_error_packet(packet: &[u8], capabilities: CapabilityFlags) -> mysql
     }
 }
 
-/// Sends one packet. The payload must be shorter than [`PACKET_MAX`].
+/// Sends a payload without compression, as during authentication.
 pub async fn send_packet(
     wire: &mut BufferedSocket,
     sequence: u8,
-    payload: &[u8],
+    mut payload: &[u8],
 ) -> io::Result<()> {
-    wire.send(&frame_packet(sequence, payload)?).await
+    let mut packets = BytesMut::new();
+    codec::packet_to_chunks(sequence, &mut payload, &mut packets);
+    wire.send(&packets).await
 }
 
-/// Adds the header to a payload, which must be shorter than [`PACKET_MAX`].
-pub fn frame_packet(sequence: u8, payload: &[u8]) -> io::Result<Vec<u8>> {
-    if payload.len() >= PACKET_MAX {
-        return Err(io::ErrorKind::InvalidInput.into());
+/// Returns the bytes that send `command` on an authenticated connection.
+pub fn frame_command(mut command: &[u8], capabilities: CapabilityFlags) -> io::Result<BytesMut> {
+    let mut packets = BytesMut::new();
+    codec::packet_to_chunks(0, &mut command, &mut packets);
+    if !capabilities.contains(CapabilityFlags::CLIENT_COMPRESS) {
+        return Ok(packets);
     }
-    let mut packet = Vec::with_capacity(HEADER + payload.len());
-    packet.extend_from_slice(&(payload.len() as u32).to_le_bytes()[..3]);
-    packet.push(sequence);
-    packet.extend_from_slice(payload);
-    Ok(packet)
+    // Commands are small, so they use the frames of the compressed protocol without compression.
+    let (mut frames, level) = (BytesMut::new(), flate2::Compression::none());
+    codec::compress(0, level, PACKET_MAX, &mut packets, &mut frames).map_err(io::Error::other)?;
+    Ok(frames)
+}
+
+/// The `FrameDecoder` of the compressed protocol.
+pub fn decompress_frame(frames: &mut BytesMut, packets: &mut BytesMut) -> io::Result<bool> {
+    // The decoder consumes nothing of an incomplete frame, so its state need not be kept.
+    let decoded = CompDecoder::Idle.decode(frames, packets, PACKET_MAX);
+    Ok(decoded.map_err(io::Error::other)?.is_some())
 }
 
 /// Reads the next payload, reassembling it if it spans several packets.

@@ -9,7 +9,7 @@ use connector_base::{NotVisible, Probed, Result};
 
 use super::quote::quote_ident;
 use super::server_variables::current_account;
-use super::session::MysqlSession;
+use super::session::{MysqlSession, SqlSession};
 use crate::error::MysqlError;
 
 /// Classifies a query's result: a denial is unknown, with the `GRANT` of `privilege` as its fix.
@@ -18,7 +18,7 @@ use crate::error::MysqlError;
 ///
 /// Any failure other than a missing privilege.
 pub async fn classify_probe<T>(
-    session: &mut MysqlSession,
+    session: &mut dyn SqlSession,
     result: std::result::Result<T, MysqlError>,
     subject: &str,
     privilege: &str,
@@ -35,7 +35,7 @@ pub async fn classify_probe<T>(
 /// Builds the result for a `subject` that is hidden without `privilege`, which is written as in
 /// `PROCESS ON *.*`.
 pub async fn needs_privilege(
-    session: &mut MysqlSession,
+    session: &mut dyn SqlSession,
     subject: &str,
     privilege: &str,
 ) -> Result<NotVisible> {

@@ -4,13 +4,13 @@ use connector_base::{Probed, Result};
 
 use super::privileges::classify_probe;
 use super::quote::text_literal;
-use super::session::{MysqlSession, TextRow};
+use super::session::{SqlSession, TextRow};
 use crate::error::SYNTAX_ERROR;
 
 /// Returns one status row per replication channel, whether running or stopped.
-pub async fn replication_channels(session: &mut MysqlSession) -> Result<Probed<Vec<TextRow>>> {
+pub async fn replication_channels(session: &mut dyn SqlSession) -> Result<Probed<Vec<TextRow>>> {
     // MariaDB's plain SHOW SLAVE STATUS omits named connections.
-    let (sql, privilege) = if session.info.mariadb {
+    let (sql, privilege) = if session.info().mariadb {
         ("SHOW ALL SLAVES STATUS", "SLAVE MONITOR ON *.*")
     } else {
         ("SHOW REPLICA STATUS", "REPLICATION CLIENT ON *.*")
@@ -32,12 +32,12 @@ pub async fn replication_channels(session: &mut MysqlSession) -> Result<Probed<V
 }
 
 /// Returns whether any replication channel is configured.
-pub async fn is_replica(session: &mut MysqlSession) -> Result<Probed<bool>> {
+pub async fn is_replica(session: &mut dyn SqlSession) -> Result<Probed<bool>> {
     let unknown = match replication_channels(session).await? {
         Probed::Known(channels) => return Ok(Probed::Known(!channels.is_empty())),
         Probed::Unknown(unknown) => unknown,
     };
-    if !session.info.mariadb {
+    if !session.info().mariadb {
         return Ok(Probed::Unknown(unknown));
     }
     // MariaDB shows every account whether replication runs, is configured on the default connection,
@@ -59,7 +59,7 @@ pub async fn is_replica(session: &mut MysqlSession) -> Result<Probed<bool>> {
 }
 
 /// Returns whether a global status variable is greater than zero.
-pub async fn status_is_nonzero(session: &mut MysqlSession, variable: &str) -> Result<bool> {
+pub async fn status_is_nonzero(session: &mut dyn SqlSession, variable: &str) -> Result<bool> {
     let sql = format!(
         "SHOW GLOBAL STATUS WHERE Variable_name = {}",
         text_literal(variable)

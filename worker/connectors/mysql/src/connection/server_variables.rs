@@ -1,6 +1,6 @@
 //! Reads global server variables and the session's account name.
 
-use super::session::MysqlSession;
+use super::session::{MysqlSession, SqlSession};
 use crate::error::MysqlError;
 
 /// Reads all global variables at once, for a short-lived session that checks many of them.
@@ -32,7 +32,7 @@ pub async fn global_variable(
 }
 
 /// Returns the session's account as `'user'@'host'`, for use in `GRANT` statements.
-pub async fn current_account(session: &mut MysqlSession) -> Result<String, MysqlError> {
+pub async fn current_account(session: &mut dyn SqlSession) -> Result<String, MysqlError> {
     let user = session.query_value("SELECT CURRENT_USER()").await?;
     let user = user.unwrap_or_default();
     Ok(match user.rsplit_once('@') {
@@ -48,10 +48,10 @@ fn quote_account_part(words: &str) -> String {
 
 /// Makes the server abort each later query of the session after `limit`.
 pub async fn limit_query_time(
-    session: &mut MysqlSession,
+    session: &mut dyn SqlSession,
     limit: std::time::Duration,
 ) -> Result<(), MysqlError> {
-    let sql = if session.info.mariadb {
+    let sql = if session.info().mariadb {
         format!(
             "SET SESSION max_statement_time = {:.3}",
             limit.as_secs_f64()
@@ -59,6 +59,6 @@ pub async fn limit_query_time(
     } else {
         format!("SET SESSION max_execution_time = {}", limit.as_millis())
     };
-    session.run(&sql).await?;
+    session.query_rows(&sql).await?;
     Ok(())
 }

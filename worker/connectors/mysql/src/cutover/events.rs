@@ -16,7 +16,7 @@ use connector_base::{Error, LeaseCheck, Result, Role, WriteBlockRequest};
 use crate::catalog::roles_and_grants::{account_name, own_account};
 use crate::connection::privileges::Grants;
 use crate::connection::quote::{quote_ident, text_literal};
-use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
+use crate::connection::session::{MysqlHost, MysqlSession, SessionUse, SqlSession};
 use crate::ddl::create_objects::restore_session_settings;
 
 const EVENTS_PER_REQUEST: usize = 100;

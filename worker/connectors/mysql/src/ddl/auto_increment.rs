@@ -6,7 +6,7 @@ use common::schema::TableSchema;
 use connector_base::Result;
 
 use crate::connection::quote::{quote_ident, table_name};
-use crate::connection::session::{MysqlSession, SQL_MODE, SQL_MODE_LAX};
+use crate::connection::session::{MysqlSession, SQL_MODE, SQL_MODE_LAX, SqlSession};
 
 /// Advances each counter by inserting a row with the preceding value and rolling it back. The new
 /// counter survives the rollback and a crash. `ALTER TABLE` would take about 30 ms per table and

@@ -16,7 +16,7 @@ use connector_base::{DdlRequest, Result, Role};
 
 use super::leased_session::MysqlDdlSession;
 use crate::connection::bulk_read_client::TextProtocolClient;
-use crate::connection::session::{MysqlHost, MysqlServerInfo, SessionUse, session_setup_sql};
+use crate::connection::session::{Connect, MysqlHost, SessionUse};
 use crate::load::prepared_transaction_recovery::job_lock_name;
 
 /// Maximum number of objects per round trip. Their responses must fit into the socket buffers.
@@ -36,15 +36,7 @@ fn chained(sql: &str) -> String {
     format!("{}; {sql}", assertion("ROW_COUNT() >= 0"))
 }
 
-pub(super) struct DdlPipeline(Option<TextProtocolClient>);
-
-impl Drop for DdlPipeline {
-    fn drop(&mut self) {
-        if let Some(client) = self.0.take() {
-            client.close();
-        }
-    }
-}
+pub(super) struct DdlPipeline(TextProtocolClient);
 
 impl DdlPipeline {
     /// Returns the task's job if it can be cut over, and so uses pipelines.
@@ -64,36 +56,25 @@ impl DdlPipeline {
         if count < OBJECTS_MIN {
             return Ok(None);
         }
-        let (host, info) = (ddl.session.host().clone(), ddl.session.info.clone());
-        let pipeline = DdlPipeline::connect(&host, &info, job).await;
+        let host = ddl.session.host().clone();
+        let pipeline = DdlPipeline::connect(&host, job).await;
         if pipeline.is_none() {
             tracing::warn!(server = %host.name, count, "cannot open a pipelined connection; creating objects one at a time");
         }
         Ok(pipeline)
     }
 
-    async fn connect(
-        host: &MysqlHost,
-        info: &MysqlServerInfo,
-        job: &JobUid,
-    ) -> Option<DdlPipeline> {
-        let mut client = TextProtocolClient::connect(host, Role::Target).await?;
-        let setup = session_setup_sql(
-            info.mariadb,
-            &info.version,
-            SessionUse::Ddl,
-            "READ COMMITTED",
-        );
-        let mut setup = Vec::from(setup);
-        if info.mariadb {
-            setup.push("SET SESSION old_mode = 'UTF8_IS_UTF8MB3'".to_owned());
-        }
-        setup.push(assertion(&format!("GET_LOCK({}, 0)", job_lock_name(job))));
+    async fn connect(host: &MysqlHost, job: &JobUid) -> Option<DdlPipeline> {
+        // Writes may be blocked, so do not wait for a free connection.
+        let connecting = host.connect_once(&host.options, Role::Target);
+        let mut client: TextProtocolClient = connecting.await.ok()?;
+        client.set_up(host, SessionUse::Ddl).await.ok()?;
+        let lock = assertion(&format!("GET_LOCK({}, 0)", job_lock_name(job)));
         // The last two requests prove that an error stops the chain.
-        let requests = [setup.join("; "), assertion("FALSE"), chained("DO 0")];
+        let requests = [lock, assertion("FALSE"), chained("DO 0")];
         let outcomes = client.run_pipelined(&requests, SETUP_DEADLINE_MS).await;
         let works = matches!(outcomes.as_deref(), Ok([None, Some(_), Some(_)]));
-        works.then_some(DdlPipeline(Some(client)))
+        works.then_some(DdlPipeline(client))
     }
 
     /// Runs the statements of each definition, up to the first one that the server rejects. Returns
@@ -103,9 +84,9 @@ impl DdlPipeline {
         ddl: &mut MysqlDdlSession,
         definitions: &[Vec<String>],
     ) -> Result<usize> {
-        let Some(client) = self.0.as_mut().filter(|_| !definitions.is_empty()) else {
+        if definitions.is_empty() {
             return Ok(0);
-        };
+        }
         // The previous call may have ended with an error.
         let (mut requests, mut positions) = (vec!["DO 0".to_owned()], vec![0]);
         for (position, statements) in definitions.iter().enumerate() {
@@ -113,7 +94,8 @@ impl DdlPipeline {
             positions.resize(requests.len(), position);
         }
         ddl.lease.still_ours().await?;
-        let errors = client
+        let errors = self
+            .0
             .run_pipelined(&requests, limits::DDL_DEADLINE_MS)
             .await?;
         let mut errors = errors.into_iter().zip(positions);

@@ -22,7 +22,7 @@ use connector_base::shared::recovery::{
 use super::metadata_tables;
 use crate::connection::quote;
 use crate::connection::server_variables::current_account;
-use crate::connection::session::{MysqlSession, TextRow, with_fix};
+use crate::connection::session::{MysqlSession, SqlSession, TextRow, with_fix};
 use crate::error::{
     DUPLICATE_KEY, KILL_DENIED, LOCK_WAIT_TIMEOUT, MysqlError, NO_SUCH_TABLE, NO_SUCH_THREAD,
     XA_RBROLLBACK, XAER_NOTA,

@@ -19,6 +19,7 @@ use crate::connection::privileges::Grants;
 use crate::connection::quote::{database_of, quote_ident};
 use crate::connection::replica_status::is_replica;
 use crate::connection::server_variables::{current_account, global_variable};
+use crate::connection::session::SqlSession;
 
 /// DDL privileges. On Galera they are read from the grants instead of being tested with statements.
 const DDL_PRIVILEGES: [&str; 4] = ["CREATE", "DROP", "ALTER", "INDEX"];

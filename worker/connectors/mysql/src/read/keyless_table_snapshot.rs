@@ -36,7 +36,7 @@ use crate::cdc::binlog::server_status::{binlog_disabled_error, require_binlog_st
 use crate::connection::galera;
 use crate::connection::quote::{quote_ident, text_literal};
 use crate::connection::server_variables::current_account;
-use crate::connection::session::{MysqlHost, MysqlSession, SessionUse, TextRow};
+use crate::connection::session::{MysqlHost, MysqlSession, SessionUse, SqlSession, TextRow};
 use crate::error::{NO_SUCH_TABLE, TABLE_DENIED};
 
 /// Number of attempts to take a snapshot without a table lock.
@@ -139,7 +139,7 @@ async fn lock_remedy(
 /// Starts a snapshot in `session` for reading `table`, and returns its binlog position.
 pub async fn begin_table_snapshot(
     host: &MysqlHost,
-    session: &mut MysqlSession,
+    session: &mut dyn SqlSession,
     table: &TableSchema,
 ) -> Result<String> {
     let mut position = begin_snapshot(host, session, table).await?;
@@ -149,35 +149,39 @@ pub async fn begin_table_snapshot(
 
 async fn begin_snapshot(
     host: &MysqlHost,
-    session: &mut MysqlSession,
+    session: &mut dyn SqlSession,
     table: &TableSchema,
 ) -> Result<BinlogPosition> {
     let database = table.schema.as_deref().unwrap_or(&host.database);
     let isolation = "SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ";
-    session.run(isolation).await?;
+    session.query_rows(isolation).await?;
     if !is_transactional(session, database, &table.name).await? {
         lock_table(session, database, &table.name).await?;
         return locked_table_position(session).await;
     }
-    if session.info.mariadb {
+    if session.info().mariadb {
         return begin_mariadb_snapshot(session).await;
     }
     for attempt in 0..LOCK_FREE_ATTEMPTS {
         if let Some(position) = try_lock_free_snapshot(session).await? {
             return Ok(position);
         }
-        session.run("ROLLBACK").await?;
+        session.query_rows("ROLLBACK").await?;
         sleep(Duration::from_millis(1 << attempt.min(5))).await;
     }
     let mut locker = host.open(Role::Source, SessionUse::Read).await?;
     lock_table(&mut locker, database, &table.name).await?;
-    session.run(BEGIN_SNAPSHOT).await?;
+    session.query_rows(BEGIN_SNAPSHOT).await?;
     let position = locked_table_position(session).await?;
-    locker.run("UNLOCK TABLES").await?;
+    locker.query_rows("UNLOCK TABLES").await?;
     Ok(position)
 }
 
-async fn is_transactional(session: &mut MysqlSession, database: &str, table: &str) -> Result<bool> {
+async fn is_transactional(
+    session: &mut dyn SqlSession,
+    database: &str,
+    table: &str,
+) -> Result<bool> {
     let sql = format!(
         "SELECT e.transactions FROM information_schema.tables t JOIN information_schema.engines e \
          ON e.engine = t.engine WHERE t.table_schema = {} AND t.table_name = {}",
@@ -189,7 +193,7 @@ async fn is_transactional(session: &mut MysqlSession, database: &str, table: &st
 
 /// Starts a snapshot on MariaDB. Finding the GTIDs at given coordinates reads the binlog file up to
 /// there, so a snapshot at the end of the binlog, whose GTIDs are known, is preferred.
-async fn begin_mariadb_snapshot(session: &mut MysqlSession) -> Result<BinlogPosition> {
+async fn begin_mariadb_snapshot(session: &mut dyn SqlSession) -> Result<BinlogPosition> {
     let statements = [
         BEGIN_SNAPSHOT,
         "SELECT @@GLOBAL.gtid_binlog_pos",
@@ -222,7 +226,7 @@ async fn begin_mariadb_snapshot(session: &mut MysqlSession) -> Result<BinlogPosi
 /// The server passes the position through a buffer that all sessions share, so a concurrent `SHOW
 /// STATUS` can substitute another session's (MariaDB 10.11: 0.4 % of the readings of two sessions
 /// in a tight loop). Several consecutive readings must therefore agree.
-async fn mariadb_snapshot_position(session: &mut MysqlSession) -> Result<BinlogCoordinates> {
+async fn mariadb_snapshot_position(session: &mut dyn SqlSession) -> Result<BinlogCoordinates> {
     let queries = vec!["SHOW STATUS LIKE 'binlog_snapshot_%'".to_owned(); POSITION_READINGS];
     for _ in 0..LOCK_FREE_ATTEMPTS {
         let readings = session
@@ -256,19 +260,19 @@ fn parse_snapshot_position(rows: &[TextRow]) -> Result<BinlogCoordinates> {
 
 /// Starts a snapshot without locks. Returns its binlog position, or `None` if a concurrent commit
 /// or missing GTIDs make it uncertain.
-async fn try_lock_free_snapshot(session: &mut MysqlSession) -> Result<Option<BinlogPosition>> {
+async fn try_lock_free_snapshot(session: &mut dyn SqlSession) -> Result<Option<BinlogPosition>> {
     // A transaction without a GTID shows up in neither set.
     if !has_gtids(session).await? {
         return Ok(None);
     }
     let before = require_binlog_status(session).await?;
-    session.run(BEGIN_SNAPSHOT).await?;
+    session.query_rows(BEGIN_SNAPSHOT).await?;
     gtid_lookup::end_if_idle_since(session, before).await
 }
 
 /// Returns the current end of the binlog. Its GTIDs are exact only for the transactions that change
 /// the locked table.
-async fn locked_table_position(session: &mut MysqlSession) -> Result<BinlogPosition> {
+async fn locked_table_position(session: &mut dyn SqlSession) -> Result<BinlogPosition> {
     Ok(BinlogPosition {
         executed: gtid_lookup::committed_gtids(session).await?,
         ..BinlogPosition::at(require_binlog_status(session).await?.end)
@@ -276,11 +280,16 @@ async fn locked_table_position(session: &mut MysqlSession) -> Result<BinlogPosit
 }
 
 /// Takes a read lock on a table in this session, retrying after lock wait timeouts.
-async fn lock_table(session: &mut MysqlSession, database: &str, table: &str) -> Result<()> {
+async fn lock_table(session: &mut dyn SqlSession, database: &str, table: &str) -> Result<()> {
     let name = format!("{}.{}", quote_ident(database), quote_ident(table));
-    session.run("SET SESSION lock_wait_timeout = 1").await?;
+    session
+        .query_rows("SET SESSION lock_wait_timeout = 1")
+        .await?;
     for attempt in 1.. {
-        match session.run(&format!("LOCK TABLES {name} READ")).await {
+        match session
+            .query_rows(&format!("LOCK TABLES {name} READ"))
+            .await
+        {
             Ok(_) => break,
             // ER_LOCK_WAIT_TIMEOUT
             Err(failed) if failed.number == 1205 && attempt < LOCK_ATTEMPTS => {
@@ -297,8 +306,10 @@ async fn lock_table(session: &mut MysqlSession, database: &str, table: &str) -> 
             Err(failed) if failed.number == 0 => return Err(failed.into()),
             Err(failed) => {
                 let mut error = failed.error;
-                let allows = lock_remedy(session, database, failed.number).await?;
-                error.failure.fixes.extend(allows);
+                if let Ok(mut other) = session.host().open(Role::Source, SessionUse::Read).await {
+                    let allows = lock_remedy(&mut other, database, failed.number).await?;
+                    error.failure.fixes.extend(allows);
+                }
                 return Err(error);
             }
         }

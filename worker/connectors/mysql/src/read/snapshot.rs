@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use common::base::error_code::Code;
+use common::base::limits;
 use common::protocol::snapshot_task::TableCount;
 use common::row::batch::RowBatch;
 use common::schema::{Engine, TableSchema};
@@ -28,12 +29,13 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::reader::{MysqlReader, ReadConnection};
+use super::reader::MysqlReader;
+use super::reader::row_count::{count_if_requested, count_tables};
 use super::table_identity::TableIdentities;
 use crate::connection::bulk_read_client::TextProtocolClient;
 use crate::connection::capacity;
 use crate::connection::quote::table_name;
-use crate::connection::session::{MysqlHost, SessionUse};
+use crate::connection::session::{MysqlHost, SessionUse, SqlSession};
 use crate::error::is_cancellation;
 
 /// ER_TABLE_DEF_CHANGED: the table was rebuilt after the snapshot was taken.
@@ -50,7 +52,7 @@ const BEGIN: &str = "START TRANSACTION WITH CONSISTENT SNAPSHOT, READ ONLY";
 /// A pooled session.
 struct SessionSlot {
     /// `None` while in use, and permanently after a failure.
-    link: Option<ReadConnection>,
+    link: Option<TextProtocolClient>,
     /// Whether the session still has metadata locks after a rollback to its savepoint.
     keeps_locks: bool,
 }
@@ -112,7 +114,7 @@ pub async fn open_snapshot(host: &MysqlHost, request: &SnapshotRequest) -> Resul
     }
     if has_protected {
         for conn in &mut conns {
-            conn.run("SAVEPOINT unlocked").await?;
+            conn.start("SAVEPOINT unlocked").await?;
             for table in &request.protected {
                 lock_definition(conn, host, table).await?;
             }
@@ -130,14 +132,14 @@ pub async fn open_snapshot(host: &MysqlHost, request: &SnapshotRequest) -> Resul
 }
 
 async fn new_pool(
-    links: Vec<ReadConnection>,
+    links: Vec<TextProtocolClient>,
     keeps_locks: bool,
 ) -> Result<Arc<SnapshotPool<SessionSlot>>> {
     let mut slots = Vec::new();
     for mut link in links {
-        link.run("SAVEPOINT sterna").await?;
+        link.start("SAVEPOINT sterna").await?;
         if !keeps_locks {
-            link.watch().set_idle();
+            link.watch.set_idle();
         }
         slots.push(SessionSlot {
             link: Some(link),
@@ -150,7 +152,7 @@ async fn new_pool(
 /// Begins the transactions repeatedly until MariaDB reports one binlog position for all of them, and
 /// returns whether it did. The position counts only if InnoDB was idle or the binlog is receiving the
 /// writes, which is not the case on every replica.
-async fn begin_at_one_position(links: &mut [ReadConnection]) -> Result<bool> {
+async fn begin_at_one_position(links: &mut [TextProtocolClient]) -> Result<bool> {
     let (mut first, mut previous) = (None, Vec::new());
     for attempt in 0..POSITION_ATTEMPTS {
         begin(links).await?;
@@ -174,28 +176,25 @@ async fn begin_at_one_position(links: &mut [ReadConnection]) -> Result<bool> {
 }
 
 /// Returns the binlog position of the session's snapshot, and InnoDB's current transaction counter.
-async fn snapshot_position(link: &mut ReadConnection) -> Result<Vec<Option<String>>> {
+async fn snapshot_position(link: &mut TextProtocolClient) -> Result<Vec<Option<String>>> {
     let sql = "SELECT GROUP_CONCAT(IF(variable_name LIKE 'BINLOG%', variable_value, NULL) ORDER BY \
                variable_name), MAX(IF(variable_name LIKE 'INNODB%', variable_value, NULL)) FROM \
                information_schema.session_status WHERE variable_name IN ('BINLOG_SNAPSHOT_FILE', \
                'BINLOG_SNAPSHOT_POSITION', 'INNODB_MAX_TRX_ID')";
-    link.cells(sql, 2).await
+    link.cells(sql).await
 }
 
-async fn connect(host: &MysqlHost) -> Result<ReadConnection> {
-    let mut link = match TextProtocolClient::open(host, Role::Source).await {
-        Some(rows) => ReadConnection::Direct(Box::new(rows)),
-        None => ReadConnection::Driver(Box::new(host.open(Role::Source, SessionUse::Read).await?)),
-    };
-    link.run("SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ")
+async fn connect(host: &MysqlHost) -> Result<TextProtocolClient> {
+    let mut link = TextProtocolClient::open(host).await?;
+    link.start("SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ")
         .await?;
     Ok(link)
 }
 
-async fn begin(links: &mut [ReadConnection]) -> Result<()> {
+async fn begin(links: &mut [TextProtocolClient]) -> Result<()> {
     let mut beginning = Vec::new();
     for link in links {
-        beginning.push(link.run(BEGIN));
+        beginning.push(link.start(BEGIN));
     }
     try_join_all(beginning).await?;
     Ok(())
@@ -206,7 +205,7 @@ async fn begin(links: &mut [ReadConnection]) -> Result<()> {
 async fn begin_under_lock(
     host: &MysqlHost,
     tables: &[TableSchema],
-    conns: &mut [ReadConnection],
+    conns: &mut [TextProtocolClient],
 ) -> Result<()> {
     let mut locker = host.open(Role::Source, SessionUse::Read).await?;
     let locks: Vec<String> = tables
@@ -235,11 +234,11 @@ async fn begin_under_lock(
 
 /// Takes the table's metadata lock and checks that the snapshot can read the table.
 async fn lock_definition(
-    link: &mut ReadConnection,
+    link: &mut TextProtocolClient,
     host: &MysqlHost,
     table: &TableSchema,
 ) -> Result<()> {
-    match link.run(&lock_definition_sql(host, table)).await {
+    match link.start(&lock_definition_sql(host, table)).await {
         Err(failed) if failed.number == DEFINITION_CHANGED => Err(table_invalidated_error(
             table,
             "it was truncated or rebuilt",
@@ -268,9 +267,10 @@ async fn count_together(
     );
     let tables = Vec::from_iter(requests.iter().map(|request| &request.table));
     let counting = async {
-        link.run_all(&locks).await?;
+        link.run_statements(&locks, limits::TRANSFER_DEADLINE_MS)
+            .await?;
         identities.verify(&mut link, &tables).await?;
-        link.count_tables(host, requests).await
+        count_tables(&mut link, host, requests).await
     };
     let counts = Box::pin(counting).await;
     // After a timeout, the response could still arrive and be taken for that of another statement.
@@ -282,16 +282,16 @@ async fn count_together(
     counts.ok()
 }
 
-async fn return_connection(slot: &mut SessionSlot, mut link: ReadConnection) {
+async fn return_connection(slot: &mut SessionSlot, mut link: TextProtocolClient) {
     let rollback = "ROLLBACK TO SAVEPOINT sterna";
-    let result = match link.run(rollback).await {
+    let result = match link.start(rollback).await {
         // The cancellation was meant for the read.
-        Err(failed) if is_cancellation(&failed.error) => link.run(rollback).await,
+        Err(failed) if is_cancellation(&failed.error) => link.start(rollback).await,
         result => result,
     };
     if result.is_ok() {
         if !slot.keeps_locks {
-            link.watch().set_idle();
+            link.watch.set_idle();
         }
         slot.link = Some(link);
     }
@@ -313,12 +313,12 @@ async fn open_reader(
         return_connection(slot, link).await;
         return Err(error);
     }
-    match link.count(host, request).await {
+    match count_if_requested(&mut link, host, request).await {
         Err(error) if is_cancellation(&error) || error.failure.server_error().is_some() => {
             return_connection(slot, link).await;
             Err(error)
         }
-        count => MysqlReader::in_transaction(link, host, request, count?).await,
+        count => MysqlReader::in_transaction(link, host, request, count?),
     }
 }
 
@@ -483,7 +483,7 @@ impl Snapshot for MysqlSnapshot {
             return Err(session_closed_error());
         }
         for link in &mut links {
-            link.run("ROLLBACK TO SAVEPOINT unlocked").await?;
+            link.start("ROLLBACK TO SAVEPOINT unlocked").await?;
         }
         self.pool = new_pool(links, self.keeps_locks).await?;
         Ok(())

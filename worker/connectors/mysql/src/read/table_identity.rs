@@ -21,8 +21,8 @@ use tokio::sync::Mutex;
 use tokio::time::sleep;
 
 use super::logged_ddl::SnapshotDdl;
-use super::reader::ReadConnection;
 use super::source_write_detection::{COUNTERS_QUERY, none_if_rejected};
+use crate::connection::bulk_read_client::TextProtocolClient;
 use crate::connection::quote::{database_of, quote_ident, table_name, text_literal};
 use crate::connection::session::{MysqlHost, MysqlSession, SessionUse, TextRow};
 use crate::error::LOCK_WAIT_TIMEOUT;
@@ -175,9 +175,13 @@ impl TableIdentities {
 
     /// Fails unless the snapshot of `link`, which holds the tables' metadata locks, reads the rows
     /// that the tables had when it began. No snapshot covers a non-transactional table.
-    pub async fn verify(&self, link: &mut ReadConnection, tables: &[&TableSchema]) -> Result<()> {
+    pub async fn verify(
+        &self,
+        link: &mut TextProtocolClient,
+        tables: &[&TableSchema],
+    ) -> Result<()> {
         let current = self.current_times(link, tables).await?;
-        let counters = DdlCounters::parse(&link.cells(COUNTERS_QUERY, 2).await?);
+        let counters = DdlCounters::parse(&link.cells(COUNTERS_QUERY).await?);
         let mut is_scanned = false;
         for (position, table) in tables.iter().enumerate() {
             if !is_covered(&self.host, table) {
@@ -198,7 +202,7 @@ impl TableIdentities {
                 let query = format!(
                     "SELECT {STORAGE_ID} FROM {STORAGE_TABLES} WHERE CAST({STORAGE_NAME} AS BINARY) = {name}"
                 );
-                if link.cells(&query, 1).await?.first() != Some(&known.storage_id) {
+                if link.cells(&query).await?.first() != Some(&known.storage_id) {
                     return Err(invalidated());
                 }
                 if has_same_time && !known.is_fresh {
@@ -231,7 +235,7 @@ impl TableIdentities {
     /// could have swapped them counts as a swap.
     async fn seems_unchanged(
         &self,
-        link: &mut ReadConnection,
+        link: &mut TextProtocolClient,
         table: &TableSchema,
         known: &TableIdentity,
         created: Option<&Option<String>>,
@@ -254,7 +258,7 @@ impl TableIdentities {
     /// Returns each table's current `CREATE_TIME`, or nothing if the account has no connection left.
     async fn current_times(
         &self,
-        link: &mut ReadConnection,
+        link: &mut TextProtocolClient,
         tables: &[&TableSchema],
     ) -> Result<TextRow> {
         let times = Vec::from_iter(tables.iter().map(|table| {
@@ -265,7 +269,7 @@ impl TableIdentities {
         }));
         let query = format!("SELECT {}", times.join(", "));
         if !self.has_dictionary {
-            return link.cells(&query, tables.len()).await;
+            return link.cells(&query).await;
         }
         let _only_session = self.accepted.lock().await;
         match Box::pin(self.host.open(Role::Source, SessionUse::Read)).await {
@@ -279,7 +283,7 @@ impl TableIdentities {
     /// therefore have replaced an earlier column of its name.
     async fn only_gained_columns(
         &self,
-        link: &mut ReadConnection,
+        link: &mut TextProtocolClient,
         table: &TableSchema,
         known: &TableIdentity,
         created: &Option<String>,
@@ -300,7 +304,7 @@ impl TableIdentities {
             return Ok(false);
         }
         let query = constant_columns_query(&table_name(&self.host.database, table), &known.columns);
-        let before = link.cells(&query, known.columns.len()).await?;
+        let before = link.cells(&query).await?;
         // This query would wait behind DDL that waits for `link`, which the server does not detect.
         session
             .run("SET SESSION lock_wait_timeout = 1 /*M! , lock_wait_timeout = 0 */")

@@ -39,10 +39,16 @@ pub struct Keepalive {
 /// A TCP, Unix domain or TLS socket.
 pub type Socket = Either<Either<TcpStream, UnixStream>, Box<TlsStream<TcpStream>>>;
 
+/// Decodes the first frame of its first argument, and appends the content to the second. Returns false
+/// if the frame is incomplete.
+pub type FrameDecoder = fn(&mut BytesMut, &mut BytesMut) -> Result<bool>;
+
 /// A server connection with a read buffer that callers parse in place.
 pub struct BufferedSocket {
     socket: Socket,
     buffer: BytesMut,
+    /// The decoder of a compressed protocol, and the received bytes that it has not decoded yet.
+    frames: Option<(FrameDecoder, BytesMut)>,
     /// The memory reservation for messages that contain a large row.
     pub reservation: MemoryReservation,
     /// Timeout of each socket read in milliseconds.
@@ -113,9 +119,15 @@ impl BufferedSocket {
         BufferedSocket {
             socket,
             buffer,
+            frames: None,
             reservation,
             read_deadline_ms: limits::TRANSFER_DEADLINE_MS,
         }
+    }
+
+    /// Passes all unconsumed and later input through `decoder`.
+    pub fn decode_with(&mut self, decoder: FrameDecoder) {
+        self.frames = Some((decoder, std::mem::take(&mut self.buffer)));
     }
 
     /// Returns false if there is unread input or the server has closed the connection.
@@ -131,12 +143,7 @@ impl BufferedSocket {
     /// Discards the first `bytes` bytes of the read buffer.
     pub fn consume(&mut self, bytes: usize) {
         self.buffer.advance(bytes);
-        // Consumed bytes no longer count toward the capacity but stay allocated.
-        if bytes > RETAINED_BYTES_MAX
-            || (self.buffer.is_empty() && self.buffer.capacity() > RETAINED_BYTES_MAX)
-        {
-            self.buffer = BytesMut::from(&self.buffer[..]);
-        }
+        release_excess(&mut self.buffer, bytes);
     }
 
     /// Reads until at least `bytes` bytes are buffered. Each read times out after
@@ -147,7 +154,18 @@ impl BufferedSocket {
         while self.buffer.len() < bytes {
             let missing = bytes - self.buffer.len();
             self.buffer.reserve(missing.max(READ_BYTES));
-            let read = with_lazy_timeout(deadline, self.socket.read_buf(&mut self.buffer)).await;
+            let mut input = &mut self.buffer;
+            if let Some((decode, frames)) = &mut self.frames {
+                let received = frames.len();
+                if decode(frames, input)? {
+                    let consumed = received - frames.len();
+                    release_excess(frames, consumed);
+                    continue;
+                }
+                frames.reserve(READ_BYTES);
+                input = frames;
+            }
+            let read = with_lazy_timeout(deadline, self.socket.read_buf(input)).await;
             if read.map_err(|_| Error::from(ErrorKind::TimedOut))?? == 0 {
                 return Err(Error::new(
                     ErrorKind::UnexpectedEof,
@@ -167,6 +185,16 @@ impl BufferedSocket {
         };
         let sent = with_lazy_timeout(deadline, sent).await;
         sent.map_err(|_| Error::from(ErrorKind::TimedOut))?
+    }
+}
+
+/// Frees the memory of a large message, of which `consumed` bytes have just been discarded.
+fn release_excess(buffer: &mut BytesMut, consumed: usize) {
+    // Consumed bytes no longer count toward the capacity but stay allocated.
+    if consumed > RETAINED_BYTES_MAX
+        || (buffer.is_empty() && buffer.capacity() > RETAINED_BYTES_MAX)
+    {
+        *buffer = BytesMut::from(&buffer[..]);
     }
 }
 

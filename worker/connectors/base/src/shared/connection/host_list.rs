@@ -1,7 +1,7 @@
 //! Chooses among the hosts of a URL such as `postgres://user@a:5432,b:5432/shop`.
 //!
-//! Only a driver session examines the hosts. Its choice is shared by the whole process, and bulk
-//! and replication connections follow it. A URL with a single host is never examined.
+//! The choice is shared by the whole process. A connection that cannot examine the hosts, such as one
+//! for PostgreSQL replication, follows it. A URL with a single host is never examined.
 
 use std::collections::BTreeMap;
 use std::ops::Deref;
@@ -156,7 +156,7 @@ impl<T> HostList<T> {
         self.requirements.last().copied()
     }
 
-    /// Returns the only host, or the one that a driver session chose last.
+    /// Returns the only host, or the one that was chosen last.
     pub fn chosen(&self) -> Option<&T> {
         match &*self.hosts {
             [only] => Some(only),

@@ -2,12 +2,11 @@
 //!
 //! MySQL can compress whole transactions, which the driver decompresses into memory at once. That
 //! can take gigabytes, even for tables outside the job. This module decompresses one event at a
-//! time. The driver is still used when only the driver can connect.
+//! time.
 
 use std::io::{self, BufRead, BufReader, Cursor};
 
-use connector_base::Role;
-use connector_base::shared::connection::buffered_socket::BufferedSocket;
+use connector_base::shared::lock_yield::SessionWatch;
 use mysql_async::consts::CapabilityFlags;
 use mysql_common::binlog::EventStreamReader;
 use mysql_common::binlog::consts::{BinlogVersion, EventType, TransactionPayloadCompressionType};
@@ -16,18 +15,15 @@ use mysql_common::packets::{ComBinlogDump, ComRegisterSlave};
 use mysql_common::proto::MySerialize;
 use zstd::stream::read::Decoder;
 
-use super::position::BinlogCoordinates;
 use crate::connection::bulk_read_client::TextProtocolClient;
 use crate::connection::packet_framing::{
-    END, ERROR, HEADER, OK, PACKET_MAX, parse_error_packet, payload_length, read_packet,
-    send_packet,
+    END, ERROR, HEADER, OK, PACKET_MAX, parse_error_packet, payload_length,
 };
-use crate::connection::session::MysqlHost;
+use crate::error::MysqlError;
 
 /// A binlog dump connection that decompresses transactions incrementally.
 pub struct BinlogDump {
-    wire: BufferedSocket,
-    capabilities: CapabilityFlags,
+    client: TextProtocolClient,
     /// The bytes received so far of an event that spans several packets.
     partial_event: Vec<u8>,
     reader: EventStreamReader,
@@ -36,35 +32,28 @@ pub struct BinlogDump {
 }
 
 impl BinlogDump {
-    /// Registers as a replica with server ID `replica` and requests the binlog from `start`.
-    /// Returns `None` if the caller must fall back to the driver.
+    /// Registers as a replica with server ID `replica` and requests the binlog from `offset` in `file`.
     pub async fn open(
-        host: &MysqlHost,
-        settings: &str,
+        mut client: TextProtocolClient,
         replica: u32,
-        start: &BinlogCoordinates,
-    ) -> Option<BinlogDump> {
-        let mut rows = TextProtocolClient::connect(host, Role::Source).await?;
-        for sql in [settings, "SET @master_binlog_checksum = 'ALL'"] {
-            rows.start(sql).await.ok()?;
-        }
-        let (mut wire, capabilities) = rows.into_wire();
+        file: &str,
+        offset: u32,
+    ) -> Result<BinlogDump, MysqlError> {
+        // A dump holds no table locks.
+        client.watch = SessionWatch::default();
         let mut command = Vec::new();
         let register = ComRegisterSlave::new(replica).with_hostname(&b"sterna"[..]);
         register.serialize(&mut command);
-        send_packet(&mut wire, 0, &command).await.ok()?;
-        if read_packet(&mut wire).await.ok()?.first() != Some(&OK) {
-            return None;
-        }
+        client.send_command(&command).await?;
+        client.read_response().await?;
         command.clear();
         let dump = ComBinlogDump::new(replica)
-            .with_pos(u32::try_from(start.offset).ok()?)
-            .with_filename(start.file.as_bytes());
+            .with_pos(offset)
+            .with_filename(file.as_bytes());
         dump.serialize(&mut command);
-        send_packet(&mut wire, 0, &command).await.ok()?;
-        Some(BinlogDump {
-            wire,
-            capabilities,
+        client.send_command(&command).await?;
+        Ok(BinlogDump {
+            client,
             partial_event: Vec::new(),
             reader: EventStreamReader::new(BinlogVersion::Version4),
             compressed: None,
@@ -92,22 +81,23 @@ impl BinlogDump {
     }
 
     async fn receive(&mut self) -> mysql_async::Result<Option<Event>> {
+        let (wire, capabilities) = (&mut self.client.wire, self.client.capabilities);
         loop {
-            self.wire.fill_to(HEADER).await?;
-            let length = payload_length(self.wire.buffered());
-            self.wire.fill_to(HEADER + length).await?;
+            wire.fill_to(HEADER).await?;
+            let length = payload_length(wire.buffered());
+            wire.fill_to(HEADER + length).await?;
             // There is no await point below, so cancellation cannot lose consumed bytes.
-            let payload = &self.wire.buffered()[HEADER..HEADER + length];
+            let payload = &wire.buffered()[HEADER..HEADER + length];
             if length < PACKET_MAX && self.partial_event.is_empty() {
-                let event = parse_event_packet(&mut self.reader, payload, self.capabilities);
-                self.wire.consume(HEADER + length);
+                let event = parse_event_packet(&mut self.reader, payload, capabilities);
+                wire.consume(HEADER + length);
                 return event;
             }
             self.partial_event.extend_from_slice(payload);
-            self.wire.consume(HEADER + length);
+            wire.consume(HEADER + length);
             if length < PACKET_MAX {
                 let assembled = std::mem::take(&mut self.partial_event);
-                return parse_event_packet(&mut self.reader, &assembled, self.capabilities);
+                return parse_event_packet(&mut self.reader, &assembled, capabilities);
             }
         }
     }

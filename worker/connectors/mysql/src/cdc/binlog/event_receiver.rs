@@ -7,9 +7,7 @@ use common::base::error_code::{Code, ErrorClass};
 use common::base::id::JobUid;
 use common::base::limits;
 use connector_base::{Error, Result, Role};
-use futures::{FutureExt, StreamExt};
-use mysql_async::prelude::Queryable;
-use mysql_async::{BinlogStream, BinlogStreamRequest};
+use futures::FutureExt;
 use mysql_common::binlog::consts::{BinlogChecksumAlg, EventFlags, EventType};
 use mysql_common::binlog::events::Event;
 use tokio::time::timeout;
@@ -17,35 +15,21 @@ use tokio::time::timeout;
 use super::dump_protocol::BinlogDump;
 use super::position::BinlogCoordinates;
 use super::server_status::{self, replica_id, replica_uuid};
-use crate::connection::session::{MysqlHost, MysqlSession};
+use crate::connection::bulk_read_client::TextProtocolClient;
+use crate::connection::session::instance_identity::INSTANCE_QUERY;
+use crate::connection::session::{MysqlHost, MysqlSession, SqlSession};
 use crate::error::classify;
 
 /// A replica connection that receives binlog events. Dropping it closes the connection, which the
 /// server notices at its next heartbeat.
 pub struct BinlogReceiver {
-    transport: DumpTransport,
+    dump: Box<BinlogDump>,
     name: String,
 }
 
-/// The implementation of the dump protocol in use: Sterna's or the driver's.
-enum DumpTransport {
-    Direct(Box<BinlogDump>),
-    Driver(Box<BinlogStream>),
-}
-
-impl DumpTransport {
-    /// Returns the next event, or `None` if the server has ended the stream. This method is cancel
-    /// safe.
-    async fn next(&mut self) -> Option<mysql_async::Result<Event>> {
-        match self {
-            DumpTransport::Direct(dump) => dump.next().await.transpose(),
-            DumpTransport::Driver(stream) => stream.next().await,
-        }
-    }
-}
-
 impl BinlogReceiver {
-    /// Connects as the job's replica and requests the binlog from `start`.
+    /// Connects as the job's replica and requests the binlog from `start`, a position on the server
+    /// of `session`.
     pub async fn open(
         host: &MysqlHost,
         mut session: MysqlSession,
@@ -53,13 +37,13 @@ impl BinlogReceiver {
         start: &BinlogCoordinates,
     ) -> Result<BinlogReceiver> {
         let name = host.name.as_str();
-        if start.offset > u64::from(u32::MAX) {
+        let Ok(offset) = u32::try_from(start.offset) else {
             let what = format!(
                 "cannot resume at {start}: the replication protocol supports offsets up to 4 \
                  GiB, and a single large transaction made this binlog file longer"
             );
             return Err(Error::permanent(Code::LogLost, what));
-        }
+        };
         let heartbeat = limits::LOG_HEARTBEAT_MS * 1_000_000;
         let uuid = replica_uuid(job);
         // Set both old and new variable names, since servers read different ones. Without
@@ -68,52 +52,39 @@ impl BinlogReceiver {
         let settings = format!(
             "SET @mariadb_slave_capability = 4, @master_heartbeat_period = {heartbeat}, \
              @source_heartbeat_period = {heartbeat}, @slave_uuid = '{uuid}', \
-             @replica_uuid = '{uuid}', @source_binlog_checksum = 'ALL'"
+             @replica_uuid = '{uuid}', @master_binlog_checksum = 'ALL', \
+             @source_binlog_checksum = 'ALL'"
         );
-        let deadline = Duration::from_millis(limits::STATEMENT_DEADLINE_MS);
-        if session.info.mariadb {
-            kill_stalled_dumps(&mut session).await?;
-        } else {
-            // Only MySQL compresses whole transactions and therefore needs the direct reader.
-            let dump = BinlogDump::open(host, &settings, replica_id(job), start);
-            if let Ok(Some(dump)) = timeout(deadline, dump).await {
-                return Ok(BinlogReceiver {
-                    transport: DumpTransport::Direct(Box::new(dump)),
-                    name: name.to_owned(),
-                });
-            }
+        let server = session.query_value(INSTANCE_QUERY).await?;
+        // The account may have no connection to spare.
+        drop(session);
+        let mut client = TextProtocolClient::open(host).await?;
+        // The members of a Galera cluster pass as one server, but each has its own binlog.
+        if client.query_value(INSTANCE_QUERY).await? != server {
+            let what = format!("{name}: two consecutive connections reached different servers");
+            return Err(Error::transient(Code::Unreachable, what));
         }
-        let mut conn = session.into_conn()?;
-        let request = BinlogStreamRequest::new(replica_id(job))
-            .with_hostname(b"sterna")
-            .with_filename(start.file.as_bytes())
-            .with_pos(start.offset);
-        let opened = timeout(deadline, async {
-            conn.query_drop(settings).await?;
-            conn.get_binlog_stream(request).await
-        });
-        let opened = opened.await;
-        match opened {
-            Ok(Ok(stream)) => Ok(BinlogReceiver {
-                transport: DumpTransport::Driver(Box::new(stream)),
-                name: name.to_owned(),
-            }),
-            Ok(Err(error)) => Err(classify(&error, name, Role::Source).error),
-            Err(_) => {
-                let what = format!("{name}: the binlog dump request timed out");
-                Err(Error::transient(Code::Unreachable, what))
-            }
+        client.query_rows(&settings).await?;
+        // This comes last, because a session that waited for the killed one can stall in its turn.
+        if client.info().mariadb {
+            kill_stalled_dumps(&mut client).await?;
         }
+        client.set_read_deadline(limits::STATEMENT_DEADLINE_MS);
+        let dump = BinlogDump::open(client, replica_id(job), &start.file, offset).await?;
+        Ok(BinlogReceiver {
+            dump: Box::new(dump),
+            name: name.to_owned(),
+        })
     }
 
     /// Returns the next event after verifying its checksum.
     pub async fn next(&mut self) -> Result<Event> {
         // Most events are already buffered, so avoid creating a timer for them.
-        let event = match self.transport.next().now_or_never() {
+        let event = match self.dump.next().now_or_never() {
             Some(event) => event,
             None => {
                 let silence = Duration::from_millis(limits::LOG_SILENCE_MS);
-                let Ok(event) = timeout(silence, self.transport.next()).await else {
+                let Ok(event) = timeout(silence, self.dump.next()).await else {
                     let what = format!(
                         "{}: timed out waiting for a binlog event or heartbeat",
                         self.name
@@ -124,12 +95,12 @@ impl BinlogReceiver {
             }
         };
         match event {
-            Some(Ok(event)) => {
+            Ok(Some(event)) => {
                 self.verify_checksum(&event)?;
                 Ok(event)
             }
-            Some(Err(error)) => Err(self.classify_error(&error)),
-            None => {
+            Err(error) => Err(self.classify_error(&error)),
+            Ok(None) => {
                 let what = format!("{}: the server closed the binlog stream", self.name);
                 Err(Error::transient(Code::Unreachable, what))
             }
@@ -192,7 +163,7 @@ impl BinlogReceiver {
 /// MariaDB sends nothing to a reconnecting replica until its previous session has ended, and a
 /// blocked session was observed to end only after `net_write_timeout`. The retry after a timeout
 /// therefore kills the connection explicitly.
-async fn kill_stalled_dumps(session: &mut MysqlSession) -> Result<()> {
+async fn kill_stalled_dumps(session: &mut dyn SqlSession) -> Result<()> {
     let sql = "SELECT id FROM information_schema.processlist WHERE command = 'Killed' AND state = 'Writing to net' \
                AND info IS NULL AND user = SUBSTRING_INDEX(USER(), '@', 1)";
     for id in session
@@ -202,7 +173,7 @@ async fn kill_stalled_dumps(session: &mut MysqlSession) -> Result<()> {
         .flatten()
         .flatten()
     {
-        match session.run(&format!("KILL CONNECTION {id}")).await {
+        match session.query_rows(&format!("KILL CONNECTION {id}")).await {
             Err(failed) if failed.number == 0 => return Err(failed.into()),
             // The session may have ended already.
             _ => {}

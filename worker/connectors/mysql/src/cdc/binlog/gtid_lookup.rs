@@ -13,7 +13,7 @@ use super::position::{BinlogCoordinates, BinlogPosition, FIRST_EVENT_OFFSET};
 use super::range_scan::BinlogRangeScan;
 use super::server_status::{self, BinlogStatus};
 use crate::connection::quote::{quote_string, text_literal};
-use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
+use crate::connection::session::{MysqlHost, MysqlSession, SessionUse, SqlSession};
 
 /// Returns the generation of the positions that the job takes on `host`.
 pub fn generation(host: &MysqlHost) -> u32 {
@@ -21,8 +21,8 @@ pub fn generation(host: &MysqlHost) -> u32 {
 }
 
 /// Returns whether every new transaction gets a GTID.
-pub async fn has_gtids(session: &mut MysqlSession) -> Result<bool> {
-    if session.info.mariadb {
+pub async fn has_gtids(session: &mut dyn SqlSession) -> Result<bool> {
+    if session.info().mariadb {
         return Ok(true);
     }
     let mode = session.query_value("SELECT @@GLOBAL.gtid_mode").await?;
@@ -37,14 +37,14 @@ pub fn parse_server_gtids(text: &str) -> Result<GtidSet> {
     })
 }
 
-pub async fn gtid_variable(session: &mut MysqlSession, name: &str) -> Result<GtidSet> {
+pub async fn gtid_variable(session: &mut dyn SqlSession, name: &str) -> Result<GtidSet> {
     let sql = format!("SELECT @@GLOBAL.{name}");
     parse_server_gtids(&session.query_value(&sql).await?.unwrap_or_default())
 }
 
 /// Returns the transactions that the server has committed, or `None` if it does not use GTIDs.
-pub async fn committed_gtids(session: &mut MysqlSession) -> Result<Option<GtidSet>> {
-    let sql = if session.info.mariadb {
+pub async fn committed_gtids(session: &mut dyn SqlSession) -> Result<Option<GtidSet>> {
+    let sql = if session.info().mariadb {
         "SELECT @@GLOBAL.gtid_binlog_pos"
     } else {
         "SELECT IF(@@GLOBAL.gtid_mode = 'ON', @@GLOBAL.gtid_executed, NULL)"
@@ -59,7 +59,7 @@ pub async fn committed_gtids(session: &mut MysqlSession) -> Result<Option<GtidSe
 /// A transaction owns its GTID from before it is logged until it has committed, when the GTID moves
 /// atomically to `gtid_executed`.
 pub async fn end_if_idle_since(
-    session: &mut MysqlSession,
+    session: &mut dyn SqlSession,
     before: BinlogStatus,
 ) -> Result<Option<BinlogPosition>> {
     let owned = session.query_value("SELECT @@GLOBAL.gtid_owned").await?;
@@ -101,7 +101,7 @@ pub async fn gtids_before(
 
 /// Returns MariaDB's GTID position at `point`, or `None` if no event starts or ends there.
 pub async fn mariadb_gtids_before(
-    session: &mut MysqlSession,
+    session: &mut dyn SqlSession,
     point: &BinlogCoordinates,
 ) -> Result<Option<GtidSet>> {
     if let Some(gtids) = binlog_gtid_pos(session, &point.file, point.offset).await? {
@@ -137,7 +137,7 @@ pub async fn mariadb_gtids_before(
 /// Calls `BINLOG_GTID_POS`. It returns NULL for invalid coordinates, but also, without a warning,
 /// for all offsets after an event that exceeds `max_allowed_packet`. A binlog dump has no such limit.
 async fn binlog_gtid_pos(
-    session: &mut MysqlSession,
+    session: &mut dyn SqlSession,
     file: &str,
     offset: u64,
 ) -> Result<Option<GtidSet>> {
@@ -169,8 +169,11 @@ async fn scan_gtids(
 }
 
 /// Returns the GTIDs that cannot be read from `file` or a later file, if its header lists them.
-pub async fn gtids_before_file(session: &mut MysqlSession, file: &str) -> Result<Option<GtidSet>> {
-    if session.info.mariadb {
+pub async fn gtids_before_file(
+    session: &mut dyn SqlSession,
+    file: &str,
+) -> Result<Option<GtidSet>> {
+    if session.info().mariadb {
         return binlog_gtid_pos(session, file, FIRST_EVENT_OFFSET).await;
     }
     let sql = format!("SHOW BINLOG EVENTS IN {} LIMIT 3", quote_string(file));

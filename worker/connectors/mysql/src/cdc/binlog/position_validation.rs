@@ -8,11 +8,11 @@ use super::gtid_set::GtidSet;
 use super::position::{BinlogCoordinates, BinlogPosition};
 use super::server_status::{list_binlog_files, require_binlog_status, server_identity};
 use crate::connection::quote::text_literal;
-use crate::connection::session::MysqlSession;
+use crate::connection::session::{MysqlSession, SqlSession};
 
 /// Returns MariaDB's GTID position at the given binlog coordinates, or `None` if they are invalid.
 pub async fn gtids_at(
-    session: &mut MysqlSession,
+    session: &mut dyn SqlSession,
     point: &BinlogCoordinates,
 ) -> Result<Option<GtidSet>> {
     Box::pin(gtid_lookup::mariadb_gtids_before(session, point)).await

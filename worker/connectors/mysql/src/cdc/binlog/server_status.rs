@@ -5,7 +5,7 @@ use common::base::id::JobUid;
 use connector_base::{Error, Result};
 
 use super::position::BinlogCoordinates;
-use crate::connection::session::{MysqlSession, TextRow};
+use crate::connection::session::{MysqlSession, SqlSession, TextRow};
 use crate::error::MysqlError;
 
 /// The result of a query, with the server's error number on failure.
@@ -29,7 +29,7 @@ pub struct BinlogStatus {
 }
 
 /// Runs `SHOW MASTER STATUS`. Returns `None` if binary logging is disabled.
-pub async fn binlog_status(session: &mut MysqlSession) -> SqlResult<Option<BinlogStatus>> {
+pub async fn binlog_status(session: &mut dyn SqlSession) -> SqlResult<Option<BinlogStatus>> {
     let row = query_with_fallback(session, "SHOW MASTER STATUS", "SHOW BINARY LOG STATUS").await?;
     let Some(row) = row.into_iter().next() else {
         return Ok(None);
@@ -45,7 +45,7 @@ pub async fn binlog_status(session: &mut MysqlSession) -> SqlResult<Option<Binlo
 /// Runs `old`, and falls back to `new` on a syntax error. MySQL 8.4 removed the old names of some
 /// replication statements.
 pub async fn query_with_fallback(
-    session: &mut MysqlSession,
+    session: &mut dyn SqlSession,
     old: &str,
     new: &str,
 ) -> SqlResult<Vec<TextRow>> {
@@ -63,13 +63,13 @@ pub fn binlog_disabled_error() -> Error {
 }
 
 /// Runs `SHOW MASTER STATUS`, and fails if binary logging is disabled.
-pub async fn require_binlog_status(session: &mut MysqlSession) -> Result<BinlogStatus> {
+pub async fn require_binlog_status(session: &mut dyn SqlSession) -> Result<BinlogStatus> {
     binlog_status(session)
         .await?
         .ok_or_else(binlog_disabled_error)
 }
 
-pub async fn list_binlog_files(session: &mut MysqlSession) -> SqlResult<Vec<BinlogFile>> {
+pub async fn list_binlog_files(session: &mut dyn SqlSession) -> SqlResult<Vec<BinlogFile>> {
     let rows = session.query_rows("SHOW BINARY LOGS").await?;
     let file = |row: TextRow| {
         let mut cells = row.into_iter();

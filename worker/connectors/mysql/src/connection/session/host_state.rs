@@ -5,7 +5,7 @@ use connector_base::shared::connection::host_list::{HostRequirement, HostState};
 use connector_base::shared::connection::server_instance_pin::text_column;
 use connector_base::{Probed, Result};
 
-use super::MysqlSession;
+use super::{MysqlSession, SqlSession};
 use crate::connection::quote::quote_ident;
 use crate::connection::replica_status::is_replica;
 use common::base::limits;
@@ -22,7 +22,7 @@ pub const OPENING: u8 = 4;
 
 /// Fails if the server `name` does not meet `requirement`. The session needs no settings.
 pub async fn check_host(
-    session: &mut MysqlSession,
+    session: &mut dyn SqlSession,
     name: &str,
     database: &str,
     requirement: HostRequirement,
@@ -40,14 +40,14 @@ pub async fn check_host(
 }
 
 /// Returns whether a cutover turned `read_only` on. Replicas have a copy of the control row.
-async fn is_blocked_by_cutover(session: &mut MysqlSession, database: &str) -> Result<bool> {
+async fn is_blocked_by_cutover(session: &mut dyn SqlSession, database: &str) -> Result<bool> {
     let sql = format!(
         "SELECT 1 FROM {}.{CONTROL_TABLE} WHERE closed IN ({READ_ONLY}, {OPENING}) LIMIT 1",
         quote_ident(database)
     );
     match session.query_row(&sql).await {
         Ok(Some(_)) => Ok(matches!(is_replica(session).await?, Probed::Known(false))),
-        Err(failed) if !session.is_alive() => Err(failed.error),
+        Err(failed) if failed.number == 0 => Err(failed.error),
         // The table exists only if a job has blocked or activated this database.
         Ok(None) | Err(_) => Ok(false),
     }

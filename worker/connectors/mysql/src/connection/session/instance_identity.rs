@@ -3,7 +3,7 @@
 
 use connector_base::shared::connection::server_instance_pin::{InstanceObservation, number_column};
 
-use super::{MysqlHost, MysqlSession};
+use super::{MysqlHost, MysqlServerInfo, SqlSession};
 use crate::error::MysqlError;
 
 /// A query for the server's runtime identity and clock. MariaDB has no `server_uuid` and skips
@@ -21,13 +21,14 @@ fn without_port(runtime_id: &str) -> Option<(&str, &str)> {
 /// Fails if the session reached a different server instance than the job expects.
 pub async fn verify_instance(
     host: &MysqlHost,
-    session: &mut MysqlSession,
+    session: &mut dyn SqlSession,
+    info: &MysqlServerInfo,
     sighting: InstanceObservation,
 ) -> Result<(), MysqlError> {
     let Some(pin) = &host.instance else {
         return Ok(());
     };
-    let persistent_sql = match (session.info.galera, session.info.mariadb) {
+    let persistent_sql = match (info.galera, info.mariadb) {
         (true, _) => "SELECT @@wsrep_cluster_name",
         (false, true) => "SELECT @@GLOBAL.server_id",
         (false, false) => "SELECT @@server_uuid",

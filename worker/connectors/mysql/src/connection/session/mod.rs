@@ -7,8 +7,9 @@
 
 pub(crate) mod database_selection;
 pub(crate) mod host_state;
-pub(super) mod instance_identity;
+pub(crate) mod instance_identity;
 mod setup;
+mod sql_session;
 mod url_parser;
 
 use std::collections::BTreeMap;
@@ -19,7 +20,6 @@ use common::base::error_code::{Code, ErrorClass, Failure};
 use common::base::limits;
 use common::spec::group::DatabaseSelection;
 use connector_base::shared::connection::host_list::HostList;
-use connector_base::shared::connection::lazy_timeout::with_lazy_timeout;
 use connector_base::shared::connection::own_statement_counts;
 use connector_base::shared::connection::pool::{self, ConnectionPool, PoolTicket, RecentSetup};
 use connector_base::shared::connection::query_batch::BatchSession;
@@ -30,9 +30,11 @@ use connector_base::{Error, Role};
 use futures::FutureExt;
 use mysql_async::consts::StatusFlags;
 use mysql_async::prelude::Queryable;
-use mysql_async::{Conn, Params, QueryResult, Statement, TextProtocol, Value};
+use mysql_async::{Conn, Params, Statement, Value};
 use tokio::time::{sleep, timeout};
 
+pub use self::setup::{Connect, apply_settings};
+pub use self::sql_session::SqlSession;
 use super::handshake::MysqlConnectOptions;
 use super::quote::sql_to_utf8;
 use super::table_tracking::watch_statement;
@@ -144,13 +146,9 @@ pub struct MysqlSession {
     host: Option<Box<MysqlHost>>,
     name: String,
     role: Role,
-    /// Whether the last query still has unread rows.
-    streaming: bool,
     /// Whether a driver call is running or was interrupted.
     is_busy: bool,
     pub(crate) watch: SessionWatch,
-    /// Timeout for each response while streaming rows, in milliseconds.
-    pub read_deadline_ms: u64,
     pub info: MysqlServerInfo,
     /// The permission to return to the pool, or `None` if the session is closed after use.
     ticket: Option<PoolTicket>,
@@ -188,49 +186,25 @@ impl BatchSession for MysqlSession {
     }
 }
 
-impl MysqlSession {
-    /// Returns the endpoint, for work that needs a second connection.
-    pub(crate) fn host(&self) -> &MysqlHost {
-        self.host
-            .as_ref()
-            .expect("every session is set up before it is used")
+#[async_trait]
+impl SqlSession for MysqlSession {
+    fn host(&self) -> &MysqlHost {
+        MysqlSession::host(self)
     }
 
-    /// Prevents other jobs from reusing this session. Called before the session is recorded in a
-    /// fence row, because the next owner of that row terminates it.
-    pub fn restrict_to_job(&mut self) {
-        self.ticket.take_if(|ticket| ticket.reservation.is_none());
+    fn info(&self) -> &MysqlServerInfo {
+        &self.info
     }
 
-    /// Returns the metadata tables that this connection has already located for its job.
-    pub fn cached_metadata(&self) -> Option<MetadataTables> {
-        self.ticket.as_ref()?.reservation.as_ref()?;
-        self.metadata.clone()
-    }
-
-    /// Notes the effects of `sql` on the locks and the reuse of this session.
-    fn track_state(&mut self, sql: &str) {
-        watch_statement(&self.watch, sql);
-        self.is_modified = self.is_modified || pool::changes_session(sql);
-        self.ticket
-            .take_if(|_| sql.contains("GET_LOCK(") || sql.contains("LOCK TABLES"));
-    }
-
-    /// Runs single statements in one round trip, up to the first error, and returns one output for
-    /// each.
-    pub async fn run_statements(
+    async fn query_with_timeout(
         &mut self,
-        statements: &[String],
+        sql: &str,
         deadline_ms: u64,
-    ) -> Result<Vec<StatementOutput>, MysqlError> {
-        let mut outputs = Vec::new();
-        self.collect_outputs(statements, deadline_ms, &mut outputs)
-            .await?;
-        Ok(outputs)
+    ) -> Result<Vec<TextRow>, MysqlError> {
+        MysqlSession::query_with_timeout(self, sql, deadline_ms).await
     }
 
-    /// Like [`MysqlSession::run_statements`], but keeps the outputs that precede an error.
-    pub(super) async fn collect_outputs(
+    async fn collect_outputs(
         &mut self,
         statements: &[String],
         deadline_ms: u64,
@@ -259,6 +233,35 @@ impl MysqlSession {
         })
         .await;
         self.handle_result(ran, &sql)
+    }
+}
+
+impl MysqlSession {
+    /// Returns the endpoint, for work that needs a second connection.
+    pub(crate) fn host(&self) -> &MysqlHost {
+        self.host
+            .as_ref()
+            .expect("every session is set up before it is used")
+    }
+
+    /// Prevents other jobs from reusing this session. Called before the session is recorded in a
+    /// fence row, because the next owner of that row terminates it.
+    pub fn restrict_to_job(&mut self) {
+        self.ticket.take_if(|ticket| ticket.reservation.is_none());
+    }
+
+    /// Returns the metadata tables that this connection has already located for its job.
+    pub fn cached_metadata(&self) -> Option<MetadataTables> {
+        self.ticket.as_ref()?.reservation.as_ref()?;
+        self.metadata.clone()
+    }
+
+    /// Notes the effects of `sql` on the locks and the reuse of this session.
+    fn track_state(&mut self, sql: &str) {
+        watch_statement(&self.watch, sql);
+        self.is_modified = self.is_modified || pool::changes_session(sql);
+        self.ticket
+            .take_if(|_| sql.contains("GET_LOCK(") || sql.contains("LOCK TABLES"));
     }
 
     /// Runs a statement that returns no rows, with the default timeout.
@@ -324,30 +327,21 @@ impl MysqlSession {
         self.handle_result(ran, sql)
     }
 
-    /// Starts a statement whose rows are then fetched by [`MysqlSession::next_row`].
-    pub async fn start(&mut self, sql: &str) -> Result<(), MysqlError> {
+    /// Runs a query and passes the values of each row to `visit`.
+    pub async fn for_each_row(
+        &mut self,
+        sql: &str,
+        deadline_ms: u64,
+        mut visit: impl FnMut(Vec<Value>) + Send,
+    ) -> Result<(), MysqlError> {
         own_statement_counts::record_statement(&self.name);
-        let deadline = Duration::from_millis(self.read_deadline_ms);
         self.track_state(sql);
         let conn = self.conn()?;
-        let ran = timeout(deadline, async {
-            // The result stays pending on the connection; `next_row` picks it up there.
-            conn.query_iter(sql).await.map(drop)
-        })
-        .await;
-        self.streaming = true;
+        let rows = conn.query_fold(sql, (), |(), row: mysql_async::Row| {
+            visit(mysql_async::Row::unwrap(row))
+        });
+        let ran = timeout(Duration::from_millis(deadline_ms), rows).await;
         self.handle_result(ran, sql)
-    }
-
-    /// Returns the next row of the query started by [`MysqlSession::start`].
-    pub async fn next_row(&mut self) -> Result<Option<Vec<Value>>, MysqlError> {
-        let deadline = Duration::from_millis(self.read_deadline_ms);
-        let conn = self.conn()?;
-        let mut result: QueryResult<'_, 'static, TextProtocol> = QueryResult::new(conn);
-        let row = with_lazy_timeout(deadline, result.next()).await;
-        let row = self.handle_result(row, "reading rows")?;
-        self.streaming = row.is_some();
-        Ok(row.map(mysql_async::Row::unwrap))
     }
 
     /// Runs a query with a small result and returns all rows as text.
@@ -427,15 +421,12 @@ impl MysqlSession {
 
     /// Runs a query and returns its first row.
     pub async fn query_row(&mut self, sql: &str) -> Result<Option<TextRow>, MysqlError> {
-        Ok(self.query_rows(sql).await?.into_iter().next())
+        SqlSession::query_row(self, sql).await
     }
 
     /// Runs a query and returns the first value of its first row.
     pub async fn query_value(&mut self, sql: &str) -> Result<Option<String>, MysqlError> {
-        Ok(self
-            .query_row(sql)
-            .await?
-            .and_then(|row| row.into_iter().next().flatten()))
+        SqlSession::query_value(self, sql).await
     }
 
     /// Sets the input for the next `LOAD DATA LOCAL` on this session.
@@ -451,14 +442,6 @@ impl MysqlSession {
             })
         });
         Ok(())
-    }
-
-    /// Returns the driver connection, for protocol commands other than SQL statements.
-    pub fn into_conn(mut self) -> Result<Conn, MysqlError> {
-        self.conn()?;
-        self.conn
-            .take()
-            .ok_or_else(|| MysqlError::timed_out(&self.name, "connection already closed"))
     }
 
     /// Returns whether the last complete result came with warnings.
@@ -494,7 +477,7 @@ impl MysqlSession {
         self.is_busy = false;
         match answer {
             Ok(Ok(value)) => {
-                if !self.streaming && self.is_outside_transaction() {
+                if self.is_outside_transaction() {
                     self.watch.set_idle();
                 }
                 Ok(value)
@@ -535,7 +518,7 @@ impl MysqlSession {
 
 /// Returns the statements that set every variable that could change the meaning of other
 /// statements. Values are explicit, because `SET SESSION x = DEFAULT` restores the global value.
-pub fn session_setup_sql(
+fn session_setup_sql(
     mariadb: bool,
     version: &str,
     purpose: SessionUse,
@@ -612,11 +595,11 @@ pub fn with_fix(mut failed: MysqlError, fix: String) -> MysqlError {
 
 /// The statement that makes reads, updates and deletes on a Galera node wait for earlier commits
 /// from other nodes.
-pub const GALERA_SYNC_WAIT: &str = "SET SESSION wsrep_sync_wait = 3, wsrep_dirty_reads = 0";
+const GALERA_SYNC_WAIT: &str = "SET SESSION wsrep_sync_wait = 3, wsrep_dirty_reads = 0";
 
 /// Returns whether a version string could belong to a Galera node. Stock MySQL versions have no
 /// suffix.
-pub fn may_be_galera(version: &str) -> bool {
+fn may_be_galera(version: &str) -> bool {
     version.contains('-')
 }
 
@@ -657,30 +640,6 @@ impl MysqlSession {
         self.run_each(&optional_settings(self.info.mariadb, purpose))
             .await?;
         Ok(())
-    }
-
-    /// Runs statements together, and continues after each that the server rejects. Returns the
-    /// first row or the error of each statement. Fails only on connection errors.
-    pub(crate) async fn run_each(
-        &mut self,
-        statements: &[String],
-    ) -> Result<Vec<Result<TextRow, MysqlError>>, MysqlError> {
-        let mut results = Vec::new();
-        while results.len() < statements.len() {
-            let (rest, mut outputs) = (&statements[results.len()..], Vec::new());
-            let ran = self
-                .collect_outputs(rest, limits::STATEMENT_DEADLINE_MS, &mut outputs)
-                .await;
-            let first_row =
-                |output: StatementOutput| output.rows.into_iter().next().unwrap_or_default();
-            results.extend(outputs.into_iter().map(first_row).map(Ok));
-            match ran {
-                Ok(()) => {}
-                Err(failed) if failed.number == 0 => return Err(failed),
-                Err(failed) => results.push(Err(failed)),
-            }
-        }
-        Ok(results)
     }
 }
 

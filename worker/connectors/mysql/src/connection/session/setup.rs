@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use async_trait::async_trait;
 use common::base::error_code::Code;
 use common::base::id::JobUid;
 use common::base::limits;
@@ -26,8 +27,8 @@ use tokio::time::timeout;
 use super::host_state::check_host;
 use super::instance_identity::{self, GALERA_INSTANCE_QUERY, INSTANCE_QUERY};
 use super::{
-    GALERA_SYNC_WAIT, MysqlHost, MysqlServerInfo, MysqlSession, SessionUse, TextRow, may_be_galera,
-    optional_settings, session_setup_sql,
+    GALERA_SYNC_WAIT, MysqlHost, MysqlServerInfo, MysqlSession, SessionUse, SqlSession, TextRow,
+    may_be_galera, optional_settings, session_setup_sql,
 };
 use crate::connection::handshake::MysqlConnectOptions;
 use crate::connection::quote::quote_ident;
@@ -79,6 +80,20 @@ impl ServerProfile {
         }
         (required, optional_settings(mariadb, purpose))
     }
+}
+
+/// A kind of connection that [`MysqlHost::connect_session`] can open.
+#[async_trait]
+pub trait Connect: SqlSession + Sized {
+    /// Authenticates at one host of the endpoint `host`.
+    async fn connect(
+        options: &MysqlConnectOptions,
+        host: &MysqlHost,
+        role: Role,
+    ) -> mysql_async::Result<Self>;
+
+    /// Configures the session for `purpose`, with [`apply_settings`].
+    async fn set_up(&mut self, host: &MysqlHost, purpose: SessionUse) -> Result<(), MysqlError>;
 }
 
 impl MysqlHost {
@@ -146,18 +161,19 @@ impl MysqlHost {
         Ok(session)
     }
 
-    async fn connect_session(
+    /// Opens a new connection to the first host that qualifies, and configures it for `purpose`.
+    pub async fn connect_session<S: Connect>(
         &self,
         role: Role,
         purpose: SessionUse,
-    ) -> Result<MysqlSession, MysqlError> {
+    ) -> Result<S, MysqlError> {
         if let [only] = self.options.all() {
-            let mut session = self.connect_host(only, role).await?;
+            let mut session: S = self.connect_host(only, role).await?;
             session.set_up(self, purpose).await?;
             return Ok(session);
         }
         let chosen = self.options.choose(|host, requirement| async move {
-            let mut session = self.connect_host(host, role).await?;
+            let mut session: S = self.connect_host(host, role).await?;
             check_host(&mut session, &host.name(), &self.database, requirement).await?;
             session.set_up(self, purpose).await?;
             Ok(session)
@@ -179,29 +195,39 @@ impl MysqlHost {
         error
     }
 
-    /// Opens a session that has no settings yet.
-    async fn connect_host(
+    /// Makes one attempt to open a session that has no settings yet.
+    pub async fn connect_once<S: Connect>(
         &self,
         host: &MysqlConnectOptions,
         role: Role,
-    ) -> Result<MysqlSession, MysqlError> {
+    ) -> Result<S, MysqlError> {
         let deadline = Duration::from_millis(limits::CONNECT_DEADLINE_MS);
-        let (name, started) = (host.name(), Instant::now());
-        let mut host = host.clone();
-        host.database.clone_from(&self.database);
-        let conn = loop {
-            let failed = match timeout(deadline, host.connect_driver()).await {
-                Err(_) => return Err(MysqlError::timed_out(&name, "connecting")),
-                Ok(Err(error)) => classify(&error, &name, role),
-                Ok(Ok(conn)) => break conn,
+        let (name, mut options) = (host.name(), host.clone());
+        options.database.clone_from(&self.database);
+        match timeout(deadline, S::connect(&options, self, role)).await {
+            Ok(connected) => connected.map_err(|error| classify(&error, &name, role)),
+            Err(_) => Err(MysqlError::timed_out(&name, "connecting")),
+        }
+    }
+
+    /// Like [`MysqlHost::connect_once`], but waits briefly if the server has too many connections.
+    async fn connect_host<S: Connect>(
+        &self,
+        host: &MysqlConnectOptions,
+        role: Role,
+    ) -> Result<S, MysqlError> {
+        let started = Instant::now();
+        loop {
+            let failed = match self.connect_once(host, role).await {
+                Ok(session) => return Ok(session),
+                Err(failed) => failed,
             };
             let is_full = TOO_MANY_CONNECTIONS.contains(&failed.number);
             if !(is_full && self.pool.wait_for_free_slot(&failed.error, started).await) {
                 let error = self.with_creation_remedy(failed.error, role);
                 return Err(MysqlError { error, ..failed });
             }
-        };
-        Ok(MysqlSession::new(conn, self.name.clone(), role))
+        }
     }
 }
 
@@ -212,11 +238,9 @@ impl MysqlSession {
             host: None,
             name,
             role,
-            streaming: false,
             is_busy: false,
             watch: SessionWatch::default(),
             global_variables: None,
-            read_deadline_ms: limits::TRANSFER_DEADLINE_MS,
             info: MysqlServerInfo::default(),
             ticket: None,
             is_modified: false,
@@ -226,6 +250,18 @@ impl MysqlSession {
             metadata: None,
             server_start: None,
         }
+    }
+}
+
+#[async_trait]
+impl Connect for MysqlSession {
+    async fn connect(
+        options: &MysqlConnectOptions,
+        host: &MysqlHost,
+        role: Role,
+    ) -> mysql_async::Result<Self> {
+        let conn = options.connect_driver().await?;
+        Ok(MysqlSession::new(conn, host.name.clone(), role))
     }
 
     async fn set_up(&mut self, host: &MysqlHost, purpose: SessionUse) -> Result<(), MysqlError> {
@@ -242,73 +278,84 @@ impl MysqlSession {
                 self.close();
             }
         }
-        let mut assumed = known_profiles().get(&host.name).cloned();
-        // A session's profile is constant, so this ends once all of it has been queried.
-        let results = loop {
-            let statements = assumed
-                .as_ref()
-                .map(|profile| profile.setup_statements(host, purpose));
-            let (mut statements, optional) = statements.unwrap_or_default();
-            let (required, settings) = (statements.len(), statements.len() + optional.len());
-            let skips_galera = assumed
-                .as_ref()
-                .is_some_and(|profile| !may_be_galera(&profile.version));
-            let queries = &PROFILE_QUERIES[..PROFILE_QUERIES.len() - usize::from(skips_galera)];
-            statements.extend(optional);
-            statements.extend(queries.iter().copied().map(str::to_owned));
-            let mut results = self.run_each(&statements).await?;
-            let found = self.read_profile(&results[settings..])?;
-            if assumed.as_ref() == Some(&found) {
-                results.truncate(required);
-                break results;
-            }
-            known_profiles().insert(host.name.clone(), found.clone());
-            assumed = Some(found);
-        };
-        let mut rows = results.into_iter().collect::<Result<Vec<_>, _>>()?;
-        let instance = rows.pop().unwrap_or_default();
-        self.read_setup = Some(RecentSetup::new(InstanceObservation::parse(&instance)));
-        let sighting = InstanceObservation::parse(&instance);
-        instance_identity::verify_instance(host, self, sighting).await?;
+        let instance;
+        (self.info, instance) = apply_settings(self, host, purpose).await?;
+        self.read_setup = Some(RecentSetup::new(instance));
         self.watch = SessionWatch::new(host, self.info.connection_id);
-        self.info.local_infile &= !host.no_infile;
         self.is_modified = purpose != SessionUse::Read;
         Ok(())
     }
+}
 
-    /// Parses the results of [`PROFILE_QUERIES`] and updates [`MysqlSession::info`].
-    fn read_profile(
-        &mut self,
-        results: &[Result<TextRow, MysqlError>],
-    ) -> Result<ServerProfile, MysqlError> {
-        let row = |at: usize| match results.get(at) {
-            Some(Err(failed)) if failed.number == NO_SUCH_VARIABLE => Ok(TextRow::new()),
-            Some(result) => result.clone(),
-            None => Ok(TextRow::new()),
-        };
-        let (info, binlog_format, wsrep) = (row(0)?, row(1)?, row(2).unwrap_or_default());
-        let version = text_column(&info, 0);
-        self.info = MysqlServerInfo {
-            mariadb: version.contains("MariaDB"),
-            version: version.clone(),
-            local_infile: text_column(&info, 1) == "1",
-            max_allowed_packet: text_column(&info, 2).parse().unwrap_or(1 << 20),
-            connection_id: number_column(&info, 3),
-            galera: text_column(&wsrep, 0) == "1"
-                && !["", "none"].contains(&&*text_column(&wsrep, 1)),
-        };
-        Ok(ServerProfile {
-            version,
-            logs_statements: text_column(&info, 4) == "1"
-                && text_column(&binlog_format, 0).eq_ignore_ascii_case("STATEMENT"),
-            galera: self.info.galera,
-        })
-    }
+/// Sets the session's variables for `purpose`, and returns the server's properties and identity. Fails
+/// if the job expects a different server.
+pub async fn apply_settings(
+    session: &mut dyn SqlSession,
+    host: &MysqlHost,
+    purpose: SessionUse,
+) -> Result<(MysqlServerInfo, InstanceObservation), MysqlError> {
+    let mut assumed = known_profiles().get(&host.name).cloned();
+    // A session's profile is constant, so this ends once all of it has been queried.
+    let (mut info, results) = loop {
+        let statements = assumed
+            .as_ref()
+            .map(|profile| profile.setup_statements(host, purpose));
+        let (mut statements, optional) = statements.unwrap_or_default();
+        let (required, settings) = (statements.len(), statements.len() + optional.len());
+        let skips_galera = assumed
+            .as_ref()
+            .is_some_and(|profile| !may_be_galera(&profile.version));
+        let queries = &PROFILE_QUERIES[..PROFILE_QUERIES.len() - usize::from(skips_galera)];
+        statements.extend(optional);
+        statements.extend(queries.iter().copied().map(str::to_owned));
+        let mut results = session.run_each(&statements).await?;
+        let (info, found) = parse_profile(&results[settings..])?;
+        if assumed.as_ref() == Some(&found) {
+            results.truncate(required);
+            break (info, results);
+        }
+        known_profiles().insert(host.name.clone(), found.clone());
+        assumed = Some(found);
+    };
+    let mut rows = results.into_iter().collect::<Result<Vec<_>, _>>()?;
+    let instance = rows.pop().unwrap_or_default();
+    let sighting = InstanceObservation::parse(&instance);
+    instance_identity::verify_instance(host, session, &info, sighting).await?;
+    info.local_infile &= !host.no_infile;
+    Ok((info, InstanceObservation::parse(&instance)))
+}
+
+/// Parses the results of [`PROFILE_QUERIES`].
+fn parse_profile(
+    results: &[Result<TextRow, MysqlError>],
+) -> Result<(MysqlServerInfo, ServerProfile), MysqlError> {
+    let row = |at: usize| match results.get(at) {
+        Some(Err(failed)) if failed.number == NO_SUCH_VARIABLE => Ok(TextRow::new()),
+        Some(result) => result.clone(),
+        None => Ok(TextRow::new()),
+    };
+    let (server, binlog_format, wsrep) = (row(0)?, row(1)?, row(2).unwrap_or_default());
+    let version = text_column(&server, 0);
+    let info = MysqlServerInfo {
+        mariadb: version.contains("MariaDB"),
+        version: version.clone(),
+        local_infile: text_column(&server, 1) == "1",
+        max_allowed_packet: text_column(&server, 2).parse().unwrap_or(1 << 20),
+        connection_id: number_column(&server, 3),
+        galera: text_column(&wsrep, 0) == "1" && !["", "none"].contains(&&*text_column(&wsrep, 1)),
+    };
+    let profile = ServerProfile {
+        version,
+        logs_statements: text_column(&server, 4) == "1"
+            && text_column(&binlog_format, 0).eq_ignore_ascii_case("STATEMENT"),
+        galera: info.galera,
+    };
+    Ok((info, profile))
 }
 
 impl Drop for MysqlSession {
     fn drop(&mut self) {
-        if self.streaming || self.is_busy {
+        if self.is_busy {
             self.close();
         }
         let metadata = self.cached_metadata();

@@ -10,7 +10,7 @@ use connector_base::shared::read::key_histogram::{CutRequest, ProbedIndex, Segme
 
 use super::probe_keys::{SampledKey, probes, thin_evenly};
 use crate::connection::quote::quote_ident;
-use crate::connection::session::{MysqlSession, TextRow};
+use crate::connection::session::{MysqlSession, SqlSession, TextRow};
 use crate::read::reader::bound_condition;
 
 /// Size of the statements of one round trip. It amounts to about two thousand index dives.

@@ -11,7 +11,7 @@ use common::plan::hash_split::CLASSES_MAX;
 use common::schema::TableSchema;
 
 use crate::connection::quote::{database_of, quote_ident, table_name, text_literal};
-use crate::connection::session::MysqlSession;
+use crate::connection::session::{MysqlSession, SqlSession};
 use crate::error::MysqlError;
 
 /// The bytes of an InnoDB row's header, transaction ID and undo pointer.

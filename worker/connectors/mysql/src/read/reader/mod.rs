@@ -8,6 +8,8 @@
 pub(crate) mod row_count;
 mod warnings;
 
+use std::time::Duration;
+
 use async_trait::async_trait;
 use common::base::error_code::Code;
 use common::base::limits;
@@ -15,20 +17,18 @@ use common::row::batch::RowBatch;
 use common::schema::{CellForm, KeyBound, KeyRange, TableRef};
 use common::schema::{RangeKey, RangeKind};
 use common::verify::split::slice_condition;
-use connector_base::shared::lock_yield::SessionWatch;
 use connector_base::shared::read::null_count::{NullCheck, ServerCounts};
 use connector_base::shared::read::row_count::deadline_ms as scan_deadline_ms;
-use connector_base::{
-    BatchSize, Error, MemoryReservation, ReadRequest, Result, Role, SourceReader,
-};
+use connector_base::{BatchSize, Error, MemoryReservation, ReadRequest, Result, SourceReader};
 use mysql_async::Value;
 
 use super::{hash_classes, keyless_table_snapshot};
 use crate::catalog::type_mapping;
 use crate::connection::bulk_read_client::TextProtocolClient;
 use crate::connection::quote::{quote_ident, table_name};
-use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
-use crate::error::{MysqlError, is_cancellation};
+use crate::connection::server_variables::limit_query_time;
+use crate::connection::session::{MysqlHost, MysqlSession};
+use crate::error::is_cancellation;
 
 /// Maximum number of bytes of a value shown in an error message.
 const MAX_DISPLAY_BYTES: usize = 40;
@@ -43,7 +43,7 @@ const BEGIN_COUNTED: [&str; 2] = [
 pub struct MysqlReader {
     pub(super) counts: NullCheck,
     /// The connection, or `None` after all rows have been read.
-    link: Option<ReadConnection>,
+    link: Option<TextProtocolClient>,
     /// Whether the connection is kept open for [`MysqlReader::into_connection`].
     is_borrowed: bool,
     /// Queries that have not started yet, in reverse order.
@@ -55,125 +55,6 @@ pub struct MysqlReader {
     /// The binlog position of the snapshot in which the rows are read, if any.
     snapshot: Option<String>,
     portion: BatchSize,
-}
-
-/// A connection for reading rows: the direct protocol client or a driver session.
-pub enum ReadConnection {
-    Direct(Box<TextProtocolClient>),
-    /// A driver session, used for a snapshot with a binlog position or when the direct client
-    /// cannot authenticate.
-    Driver(Box<MysqlSession>),
-}
-
-impl ReadConnection {
-    pub fn watch(&self) -> &SessionWatch {
-        match self {
-            ReadConnection::Direct(rows) => &rows.watch,
-            ReadConnection::Driver(session) => &session.watch,
-        }
-    }
-
-    /// Runs a statement that returns no rows.
-    pub async fn run(&mut self, sql: &str) -> std::result::Result<(), MysqlError> {
-        match self {
-            ReadConnection::Direct(rows) => rows.start(sql).await,
-            ReadConnection::Driver(session) => session.run(sql).await.map(drop),
-        }
-    }
-
-    /// Runs statements that return no rows in one round trip, up to the first error.
-    pub async fn run_all(&mut self, statements: &[String]) -> Result<()> {
-        match self {
-            ReadConnection::Direct(rows) => {
-                rows.start(&statements.join("; ")).await?;
-                for _ in 1..statements.len() {
-                    rows.read_response().await?;
-                }
-            }
-            ReadConnection::Driver(session) => {
-                session
-                    .run_statements(statements, limits::STATEMENT_DEADLINE_MS)
-                    .await?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Runs a query with a small result, and returns the cells of all its rows.
-    pub async fn cells(&mut self, sql: &str, columns: usize) -> Result<Vec<Option<String>>> {
-        match self {
-            ReadConnection::Direct(rows) => {
-                rows.row_with_timeout(sql, columns, limits::STATEMENT_DEADLINE_MS)
-                    .await
-            }
-            ReadConnection::Driver(session) => Ok(session.query_rows(sql).await?.concat()),
-        }
-    }
-
-    /// Counts the rows of small tables in one round trip.
-    pub async fn count_tables(
-        &mut self,
-        host: &MysqlHost,
-        requests: &[ReadRequest],
-    ) -> Result<Vec<ServerCounts>> {
-        match self {
-            ReadConnection::Direct(rows) => {
-                let sql = row_count::table_counts_sql(host, requests);
-                let row = rows.row_with_timeout(&sql, requests.len(), limits::TRANSFER_DEADLINE_MS);
-                ServerCounts::parse_each(&row.await?, requests.len())
-            }
-            ReadConnection::Driver(session) => {
-                row_count::count_tables(session, host, requests).await
-            }
-        }
-    }
-
-    /// Returns the server's row count if the request asks for it.
-    pub async fn count(
-        &mut self,
-        host: &MysqlHost,
-        request: &ReadRequest,
-    ) -> Result<Option<ServerCounts>> {
-        match self {
-            _ if !request.counted => Ok(None),
-            ReadConnection::Direct(rows) => row_count::count_on_direct_client(rows, host, request)
-                .await
-                .map(Some),
-            ReadConnection::Driver(session) => row_count::count_on_session(session, host, request)
-                .await
-                .map(Some),
-        }
-    }
-
-    /// Sets the read timeout for a request. A scan that is filtered by a hash instead of by columns
-    /// may pass most of the table without finding a row.
-    fn allow_silence(&mut self, request: &ReadRequest) {
-        let is_hashed = request.key.kind != RangeKind::Values;
-        let deadline_ms = if is_hashed || request.counted || request.condition.is_some() {
-            scan_deadline_ms(request)
-        } else {
-            limits::TRANSFER_DEADLINE_MS
-        };
-        match self {
-            ReadConnection::Direct(rows) => rows.set_read_deadline(deadline_ms),
-            ReadConnection::Driver(session) => {
-                session.read_deadline_ms = deadline_ms.max(session.read_deadline_ms)
-            }
-        }
-    }
-
-    /// Sets the memory budget from which long rows reserve space.
-    async fn with_budget(self, reservation: MemoryReservation) -> ReadConnection {
-        match self {
-            ReadConnection::Direct(rows) => {
-                ReadConnection::Direct(Box::new(rows.with_budget(reservation)))
-            }
-            driver => {
-                reservation.make_as_estimated().await;
-                driver
-            }
-        }
-    }
 }
 
 /// The table and column details needed to validate values as they are read.
@@ -190,8 +71,12 @@ struct ValidatedColumn {
 }
 
 impl MysqlReader {
-    fn new(mut link: ReadConnection, database: &str, request: &ReadRequest) -> Result<MysqlReader> {
-        link.allow_silence(request);
+    fn new(
+        mut link: TextProtocolClient,
+        database: &str,
+        request: &ReadRequest,
+    ) -> Result<MysqlReader> {
+        link.set_read_deadline(silence_deadline_ms(request));
         let expected = ReadValidator::from_request(request)?;
         let mut waiting = range_queries(database, request);
         waiting.reverse();
@@ -210,7 +95,7 @@ impl MysqlReader {
 
     /// Creates a reader for the rows that satisfy an SQL condition.
     pub fn with_condition(
-        session: MysqlSession,
+        link: TextProtocolClient,
         database: &str,
         request: &ReadRequest,
         condition: &str,
@@ -220,15 +105,39 @@ impl MysqlReader {
                 "{} WHERE {condition}",
                 select_sql(database, request)
             )],
-            ..MysqlReader::new(ReadConnection::Driver(Box::new(session)), database, request)?
+            ..MysqlReader::new(link, database, request)?
         })
     }
 
-    /// Connects, and counts the rows of a counted read in the transaction that reads them.
+    /// Connects to read all rows of a view, which the server aborts after `limit`.
+    pub async fn open_view(
+        host: &MysqlHost,
+        request: &ReadRequest,
+        limit: Duration,
+    ) -> Result<MysqlReader> {
+        let mut link = TextProtocolClient::open(host).await?;
+        limit_query_time(&mut link, limit).await?;
+        let mut reader = MysqlReader::with_condition(link, &host.database, request, "TRUE")?;
+        if let Some(link) = &mut reader.link {
+            link.set_read_deadline(silence_deadline_ms(request).max(limit.as_millis() as u64));
+        }
+        Ok(reader)
+    }
+
+    /// Connects, takes the snapshot of a pinned read, and counts the rows of a counted read in the
+    /// transaction that reads them.
     pub async fn open(host: &MysqlHost, request: &ReadRequest) -> Result<MysqlReader> {
-        let mut reader = MysqlReader::connect(host, request).await?;
-        if request.counted
-            && let Some(ReadConnection::Direct(rows)) = &mut reader.link
+        let link = TextProtocolClient::open(host).await?;
+        let link = link.with_budget(request.room.clone());
+        let mut reader = MysqlReader::new(link, &host.database, request)?;
+        let Some(link) = &mut reader.link else {
+            return Ok(reader);
+        };
+        if request.pinned {
+            let snapshot = keyless_table_snapshot::begin_table_snapshot(host, link, &request.table);
+            reader.snapshot = Some(Box::pin(snapshot).await?);
+            reader.counts.counted = row_count::count_if_requested(link, host, request).await?;
+        } else if request.counted
             && let Some(first) = reader.pending.pop()
         {
             reader.is_commit_sent = reader.pending.is_empty();
@@ -237,25 +146,20 @@ impl MysqlReader {
             } else {
                 String::new()
             };
-            let count = row_count::count_and_start(rows, host, request, &(first + &commit)).await?;
+            let count = row_count::count_and_start(link, host, request, &(first + &commit)).await?;
             (reader.counts.counted, reader.running) = (Some(count), true);
-        } else if let Some(link) = &mut reader.link {
-            if request.counted && !request.pinned {
-                link.run_all(&BEGIN_COUNTED.map(str::to_owned)).await?;
-            }
-            reader.counts.counted = link.count(host, request).await?;
         }
         Ok(reader)
     }
 
     /// Reads in the open transaction of `link`, in which the server counted `server_count` rows.
-    pub async fn in_transaction(
-        link: ReadConnection,
+    pub fn in_transaction(
+        link: TextProtocolClient,
         host: &MysqlHost,
         request: &ReadRequest,
         server_count: Option<ServerCounts>,
     ) -> Result<MysqlReader> {
-        let link = link.with_budget(request.room.clone()).await;
+        let link = link.with_budget(request.room.clone());
         Ok(MysqlReader {
             is_borrowed: true,
             counts: NullCheck::new(request, server_count),
@@ -270,7 +174,7 @@ impl MysqlReader {
 
     /// Discards the remaining rows of the current query and returns the borrowed connection, or
     /// `None` if it failed.
-    pub async fn into_connection(mut self) -> Option<ReadConnection> {
+    pub async fn into_connection(mut self) -> Option<TextProtocolClient> {
         self.pending.clear();
         loop {
             match self.next().await {
@@ -280,36 +184,18 @@ impl MysqlReader {
                 Err(_) => return None,
             }
         }
-        Some(self.link?.with_budget(MemoryReservation::default()).await)
+        Some(self.link?.with_budget(MemoryReservation::default()))
     }
+}
 
-    /// Connects and, if requested, takes a snapshot with a known binlog position.
-    async fn connect(host: &MysqlHost, request: &ReadRequest) -> Result<MysqlReader> {
-        if !request.pinned
-            && let Some(rows) = TextProtocolClient::open(host, Role::Source).await
-        {
-            tracing::debug!(table = %request.table.name, "reading with the direct protocol client");
-            let rows = Box::new(rows.with_budget(request.room.clone()));
-            return MysqlReader::new(ReadConnection::Direct(rows), &host.database, request);
-        }
-        tracing::debug!(table = %request.table.name, "reading through the driver");
-        request.room.make_as_estimated().await;
-        let mut session = host.open(Role::Source, SessionUse::Read).await?;
-        let snapshot = if request.pinned {
-            Some(
-                keyless_table_snapshot::begin_table_snapshot(host, &mut session, &request.table)
-                    .await?,
-            )
-        } else {
-            None
-        };
-        let mut reader = MysqlReader::new(
-            ReadConnection::Driver(Box::new(session)),
-            &host.database,
-            request,
-        )?;
-        reader.snapshot = snapshot;
-        Ok(reader)
+/// Returns the time for which the server may send nothing. A scan that is filtered by a hash instead of
+/// by columns may pass most of the table without finding a row.
+fn silence_deadline_ms(request: &ReadRequest) -> u64 {
+    let is_hashed = request.key.kind != RangeKind::Values;
+    if is_hashed || request.counted || request.condition.is_some() {
+        scan_deadline_ms(request)
+    } else {
+        limits::TRANSFER_DEADLINE_MS
     }
 }
 
@@ -320,36 +206,28 @@ pub async fn read_matching_rows(
     database: &str,
     request: &ReadRequest,
     which: &str,
+    deadline_ms: u64,
 ) -> Result<RowBatch> {
     let expected = ReadValidator::from_request(request)?;
     let mut batch = RowBatch::new(expected.columns.len());
-    let select = select_sql(database, request);
-    session.start(&format!("{select} WHERE {which}")).await?;
-    while let Some(row) = session.next_row().await? {
-        append_driver_row(&expected, &mut batch, row)?;
-    }
-    Box::pin(warnings::check_session(session, &expected.place)).await?;
-    Ok(batch)
-}
-
-/// Validates a row from the driver and appends it to `batch`.
-fn append_driver_row(
-    expected: &ReadValidator,
-    batch: &mut RowBatch,
-    row: Vec<Value>,
-) -> Result<()> {
-    for (at, cell) in row.into_iter().enumerate() {
-        match cell {
-            Value::NULL => batch.push_null(),
-            Value::Bytes(bytes) => {
-                expected.check(at, &bytes)?;
-                batch.push(&bytes);
+    let select = format!("{} WHERE {which}", select_sql(database, request));
+    let append = |row: Vec<Value>| {
+        for value in row {
+            // The text protocol returns only bytes and NULL.
+            match value {
+                Value::Bytes(bytes) => batch.push(&bytes),
+                _ => batch.push_null(),
             }
-            // The text protocol returns only NULL and bytes, so this should not occur.
-            other => batch.push(other.as_sql(true).as_bytes()),
         }
+    };
+    session.for_each_row(&select, deadline_ms, append).await?;
+    for (at, cell) in (0..batch.columns()).cycle().zip(batch.cells()) {
+        expected.check(at, cell.unwrap_or_default())?;
     }
-    Ok(())
+    if session.has_warnings() {
+        Box::pin(warnings::fetch_and_judge(session, &expected.place)).await?;
+    }
+    Ok(batch)
 }
 
 impl ReadValidator {
@@ -419,31 +297,15 @@ impl SourceReader for MysqlReader {
         {
             if !self.running {
                 let Some(sql) = self.pending.pop() else {
-                    if let Some(ReadConnection::Direct(rows)) =
-                        self.link.take_if(|_| !self.is_borrowed)
-                    {
-                        rows.return_to_pool();
+                    if let Some(link) = self.link.take_if(|_| !self.is_borrowed) {
+                        link.return_to_pool();
                     }
                     break;
                 };
-                match conn {
-                    ReadConnection::Direct(rows) => rows.start(&sql).await?,
-                    ReadConnection::Driver(session) => session.start(&sql).await?,
-                }
+                conn.start(&sql).await?;
             }
-            self.running = match conn {
-                ReadConnection::Direct(rows) => {
-                    let validate = |at, cell: &[u8]| validator.check(at, cell);
-                    !rows.fill(&mut batch, validate).await?
-                }
-                ReadConnection::Driver(session) => match session.next_row().await? {
-                    Some(row) => {
-                        append_driver_row(validator, &mut batch, row)?;
-                        true
-                    }
-                    None => false,
-                },
-            };
+            let validate = |at, cell: &[u8]| validator.check(at, cell);
+            self.running = !conn.fill(&mut batch, validate).await?;
             if !self.running {
                 Box::pin(warnings::check(conn, &validator.place, self.is_commit_sent)).await?;
             }

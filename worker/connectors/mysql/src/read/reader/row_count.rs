@@ -9,11 +9,11 @@ use super::BEGIN_COUNTED;
 use super::request_condition;
 use crate::connection::bulk_read_client::TextProtocolClient;
 use crate::connection::quote::{quote_ident, table_name};
-use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
+use crate::connection::session::{MysqlHost, SessionUse, SqlSession};
 
 /// Counts the rows in the requested ranges, within the session's transaction if one is open.
 pub async fn count_on_session(
-    session: &mut MysqlSession,
+    session: &mut dyn SqlSession,
     host: &MysqlHost,
     request: &ReadRequest,
 ) -> Result<ServerCounts> {
@@ -27,17 +27,16 @@ pub async fn count_on_session(
     Ok(count)
 }
 
-/// Counts the rows in the requested ranges on a direct protocol connection.
-pub async fn count_on_direct_client(
-    rows: &mut TextProtocolClient,
+/// Returns the server's row count if the request asks for it.
+pub async fn count_if_requested(
+    session: &mut dyn SqlSession,
     host: &MysqlHost,
     request: &ReadRequest,
-) -> Result<ServerCounts> {
-    let mut count = ServerCounts::default();
-    for sql in count_queries(host, request) {
-        count.add_row(&rows.row_with_timeout(&sql, 1, deadline_ms(request)).await?)?;
+) -> Result<Option<ServerCounts>> {
+    if !request.counted {
+        return Ok(None);
     }
-    Ok(count)
+    count_on_session(session, host, request).await.map(Some)
 }
 
 /// Begins a transaction, counts the requested ranges and starts `select`, in one round trip.
@@ -59,7 +58,7 @@ pub async fn count_and_start(
     }
     let mut count = ServerCounts::default();
     for _ in &queries {
-        count.add_row(&rows.read_cells(1).await?)?;
+        count.add_row(&rows.read_rows().await?.concat())?;
         rows.read_response().await?;
     }
     Ok(count)
@@ -97,7 +96,7 @@ fn count_sql(host: &MysqlHost, request: &ReadRequest) -> String {
 }
 
 /// Returns a query whose only row has the row count of each table.
-pub fn table_counts_sql(host: &MysqlHost, requests: &[ReadRequest]) -> String {
+fn table_counts_sql(host: &MysqlHost, requests: &[ReadRequest]) -> String {
     let counts = Vec::from_iter(requests.iter().map(|request| {
         let rows = request
             .condition
@@ -113,7 +112,7 @@ pub fn table_counts_sql(host: &MysqlHost, requests: &[ReadRequest]) -> String {
 
 /// Implements `Connector::count_with_nulls`.
 pub async fn count_tables(
-    session: &mut MysqlSession,
+    session: &mut dyn SqlSession,
     host: &MysqlHost,
     requests: &[ReadRequest],
 ) -> Result<Vec<ServerCounts>> {

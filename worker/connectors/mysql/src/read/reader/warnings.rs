@@ -6,11 +6,10 @@ use common::base::error_code::{Code, Failure};
 use common::schema::TableRef;
 use connector_base::{Error, Result};
 
-use super::ReadConnection;
+use crate::connection::bulk_read_client::TextProtocolClient;
 use crate::connection::quote::text_literal;
-use crate::connection::session::MysqlSession;
+use crate::connection::session::{SqlSession, TextRow};
 
-/// The limit keeps the result within one row batch.
 pub const SHOW: &str = "SHOW WARNINGS LIMIT 64";
 /// ER_WARN_ALLOWED_PACKET_OVERFLOWED: a string function has returned NULL.
 const PACKET_OVERFLOW: &str = "1301";
@@ -22,43 +21,25 @@ const HARMLESS: [&str; 8] = [
 
 /// Checks the result that has just ended. With `is_shown`, [`SHOW`] and COMMIT were sent with the
 /// query, because MySQL's COMMIT clears the warnings.
-pub async fn check(link: &mut ReadConnection, table: &TableRef, is_shown: bool) -> Result<()> {
-    let rows = match link {
-        ReadConnection::Driver(session) => return check_session(session, table).await,
-        ReadConnection::Direct(rows) => rows,
-    };
-    let (has_warnings, mut shown) = (rows.has_warnings, Vec::new());
+pub async fn check(link: &mut TextProtocolClient, table: &TableRef, is_shown: bool) -> Result<()> {
+    let has_warnings = link.has_warnings;
     if is_shown {
-        rows.read_response().await?;
-        shown = rows.read_cells(3).await?;
-        rows.read_response().await?;
+        link.read_response().await?;
+        let shown = link.read_rows().await?;
+        link.read_response().await?;
+        if has_warnings {
+            judge(link, table, &shown).await?;
+        }
     } else if has_warnings {
-        shown = link.cells(SHOW, 3).await?;
+        fetch_and_judge(link, table).await?;
     }
-    if !has_warnings {
-        return Ok(());
-    }
-    judge(
-        table,
-        &shown,
-        &link.cells(&virtual_column_query(table), 1).await?,
-    )
+    Ok(())
 }
 
-/// Like [`check`] for a driver session.
-pub async fn check_session(session: &mut MysqlSession, table: &TableRef) -> Result<()> {
-    if !session.has_warnings() {
-        return Ok(());
-    }
-    let shown = session.query_rows(SHOW).await?.concat();
-    judge(
-        table,
-        &shown,
-        &session
-            .query_rows(&virtual_column_query(table))
-            .await?
-            .concat(),
-    )
+/// Checks the warnings of the session's last statement, which read `table`.
+pub async fn fetch_and_judge(session: &mut dyn SqlSession, table: &TableRef) -> Result<()> {
+    let shown = session.query_rows(SHOW).await?;
+    judge(session, table, &shown).await
 }
 
 /// A virtual column gives every reader the warnings of its expression, such as a division by zero.
@@ -74,13 +55,10 @@ fn virtual_column_query(table: &TableRef) -> String {
     )
 }
 
-fn judge(
-    table: &TableRef,
-    shown: &[Option<String>],
-    virtual_columns: &[Option<String>],
-) -> Result<()> {
-    for warning in shown.chunks(3) {
-        let [Some(level), Some(number), Some(message)] = warning else {
+async fn judge(session: &mut dyn SqlSession, table: &TableRef, shown: &[TextRow]) -> Result<()> {
+    let virtual_columns = session.query_rows(&virtual_column_query(table)).await?;
+    for warning in shown {
+        let [Some(level), Some(number), Some(message)] = warning.as_slice() else {
             continue;
         };
         let what = format!("table {table}: reading it caused server warning {number}: {message}");
