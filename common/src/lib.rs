@@ -21,6 +21,8 @@
 //! | access | roles, permissions, tokens, audit records |
 //! | protocol | leases, tasks, messages between leader and workers |
 
+#![warn(unreachable_pub)]
+
 pub mod access;
 pub mod archive;
 pub mod assessment;

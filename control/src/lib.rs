@@ -12,6 +12,8 @@
 //! | throttle | the limits of each job, and the workers' shares of them |
 //! | status | status reports for users and scripts |
 
+#![warn(unreachable_pub)]
+
 pub mod record;
 pub mod scheduling;
 pub mod state;

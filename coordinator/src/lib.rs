@@ -3,6 +3,8 @@
 //! This crate provides networking, timers and storage around the pure decision logic in `common`. A
 //! coordinator never connects to a source or target database and never receives a password.
 
+#![warn(unreachable_pub)]
+
 mod api;
 mod dashboard;
 mod fault_injection;
@@ -360,7 +362,7 @@ impl Coordinator {
 
     /// Returns the size of the replicated state in bytes, as stored in a snapshot. Serializes the
     /// entire state.
-    pub fn state_bytes(&self) -> u64 {
+    pub(crate) fn state_bytes(&self) -> u64 {
         self.shared.consensus.state_bytes()
     }
 

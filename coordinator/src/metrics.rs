@@ -126,7 +126,7 @@ pub(crate) struct CoordinatorMetrics {
 }
 
 impl CoordinatorMetrics {
-    pub fn new(shared: CoordinatorContext) -> CoordinatorMetrics {
+    pub(crate) fn new(shared: CoordinatorContext) -> CoordinatorMetrics {
         let mut registry = Registry::default();
         let ticks = shared.counters.ticks.clone();
         registry.register(TICK_HISTOGRAM.0, TICK_HISTOGRAM.1, ticks);
@@ -135,7 +135,7 @@ impl CoordinatorMetrics {
     }
 
     /// Renders all metrics in the OpenMetrics text format.
-    pub fn render(&self) -> Result<String, fmt::Error> {
+    pub(crate) fn render(&self) -> Result<String, fmt::Error> {
         let mut text = String::new();
         text::encode(&mut text, &self.registry)?;
         Ok(text)

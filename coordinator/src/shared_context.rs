@@ -56,21 +56,21 @@ pub(crate) struct CoordinatorCounters {
 
 impl CoordinatorContext {
     /// Runs `read` on the leader's view of the workers.
-    pub fn with_view<T>(&self, read: impl FnOnce(&ClusterView) -> T) -> T {
+    pub(crate) fn with_view<T>(&self, read: impl FnOnce(&ClusterView) -> T) -> T {
         read(&self.view.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    pub fn with_view_mut<T>(&self, write: impl FnOnce(&mut ClusterView) -> T) -> T {
+    pub(crate) fn with_view_mut<T>(&self, write: impl FnOnce(&mut ClusterView) -> T) -> T {
         write(&mut self.view.write().unwrap_or_else(PoisonError::into_inner))
     }
 
-    pub fn role(&self) -> RaftRole {
+    pub(crate) fn role(&self) -> RaftRole {
         self.consensus.role().borrow().clone()
     }
 
     /// Confirms leadership, so that a following read of the state sees all acknowledged writes.
     /// Fails if this coordinator is not the leader.
-    pub async fn confirm_leadership(&self) -> Result<(), Status> {
+    pub(crate) async fn confirm_leadership(&self) -> Result<(), Status> {
         self.consensus
             .confirm_leadership()
             .await
@@ -78,7 +78,7 @@ impl CoordinatorContext {
     }
 
     /// Proposes one command for a client and waits until it is applied here.
-    pub async fn propose(&self, command: Command) -> Result<Applied, Status> {
+    pub(crate) async fn propose(&self, command: Command) -> Result<Applied, Status> {
         let results = self.change_state(move |state, at| {
             let commands = vec![command.clone()];
             state.apply_entry(Entry { at, commands })
@@ -90,7 +90,7 @@ impl CoordinatorContext {
     }
 
     /// Records a call in the audit log. A call that cannot be recorded must not run.
-    pub async fn audit(&self, call: &AuditedCall) -> Result<(), Status> {
+    pub(crate) async fn audit(&self, call: &AuditedCall) -> Result<(), Status> {
         let recorded = call.clone();
         self.change_state(move |state, at| state.record_call(at, recorded.clone()))
             .await?;
@@ -105,7 +105,7 @@ impl CoordinatorContext {
     }
 
     /// Loads the state of a snapshot file into the replicated state.
-    pub async fn restore(&self, saved: State) -> Result<Applied, Status> {
+    pub(crate) async fn restore(&self, saved: State) -> Result<Applied, Status> {
         let result = self.change_state(move |state, at| state.restore(saved.clone(), at));
         result
             .await?
@@ -128,7 +128,7 @@ impl CoordinatorContext {
     }
 
     /// Makes this process enforce the tokens and revocations of the locally applied state.
-    pub fn publish_credentials(&self) {
+    pub(crate) fn publish_credentials(&self) {
         if let Some(tls) = &self.tls {
             self.consensus.with_state(|state| {
                 tls.set_credentials(state.credentials());
@@ -147,13 +147,13 @@ pub(crate) struct LogClock(Arc<Mutex<Option<(Millis, Instant)>>>);
 
 impl LogClock {
     /// Starts the clock for a new term. `log` is the timestamp of the newest entry.
-    pub fn start_term(&self, log: Millis) {
+    pub(crate) fn start_term(&self, log: Millis) {
         *self.base() = Some((proto::tls::now().max(log), Instant::now()));
     }
 
     /// Returns the current time. Uses the wall clock until this coordinator first becomes the
     /// leader.
-    pub fn now(&self) -> Millis {
+    pub(crate) fn now(&self) -> Millis {
         match *self.base() {
             Some((base, since)) => base.plus(since.elapsed().as_millis() as u64),
             None => proto::tls::now(),
@@ -227,7 +227,7 @@ impl Default for CoordinatorCounters {
 }
 
 impl CoordinatorCounters {
-    pub fn is_storage_full(&self) -> bool {
+    pub(crate) fn is_storage_full(&self) -> bool {
         self.storage_full.load(Ordering::Relaxed)
     }
 }

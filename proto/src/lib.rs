@@ -3,6 +3,8 @@
 //! Message types are generated from `sterna/cluster/v1/*.proto` and converted to and from the
 //! types of `common`. No other crate depends on prost.
 
+#![warn(unreachable_pub)]
+
 mod convert;
 pub mod discovery;
 pub mod tls;
@@ -17,12 +19,12 @@ pub mod v1 {
 }
 
 /// The request path of every method in the service descriptors.
-pub const METHOD_PATHS: &[&str] = include!(concat!(env!("OUT_DIR"), "/method_paths.rs"));
+pub(crate) const METHOD_PATHS: &[&str] = include!(concat!(env!("OUT_DIR"), "/method_paths.rs"));
 
 /// gRPC metadata key in which a follower returns the leader's address.
 pub const LEADER_KEY: &str = "sterna-leader";
 /// gRPC metadata key that holds a `Failure` as JSON.
-pub const FAILURE_KEY: &str = "sterna-failure-bin";
+pub(crate) const FAILURE_KEY: &str = "sterna-failure-bin";
 /// gRPC metadata key that marks a request as already forwarded, so that it is not forwarded again.
 pub const FORWARDED_KEY: &str = "sterna-forwarded";
 

@@ -6,6 +6,8 @@
 //!
 //! Format 1 logged commands. The frozen crate `format1` replays them.
 
+#![warn(unreachable_pub)]
+
 mod compression;
 pub mod document;
 mod entry;

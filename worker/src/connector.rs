@@ -108,7 +108,7 @@ pub(crate) fn secrets_of(endpoint: &Endpoint) -> Vec<SecretRef> {
 
 /// Returns a copy of `plan` that loads staging tables, which later replace the reloaded tables in
 /// a table swap.
-pub fn staging_plan(plan: &Plan, reload: &ReloadSpec) -> Plan {
+pub(crate) fn staging_plan(plan: &Plan, reload: &ReloadSpec) -> Plan {
     let mut plan = plan.clone();
     (entry_points(plan.target.engine).to_staging)(&mut plan.tables, reload);
     plan

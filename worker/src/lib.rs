@@ -4,6 +4,8 @@
 //! A worker runs in its own process (`sterna worker`) or inside `sterna clone`. The caller handles
 //! signals and installs the log subscriber.
 
+#![warn(unreachable_pub)]
+
 pub mod connector;
 pub mod databases;
 mod http_client;

@@ -8,7 +8,7 @@ use common::spec::job::{JobSpec, exact_pattern};
 use connector_base::{Connector, Inspection, Result, Role};
 
 /// Returns the tables of the other databases into which the job maps schemas.
-pub async fn mapped_definitions(
+pub(crate) async fn mapped_definitions(
     target: &dyn Connector,
     spec: &JobSpec,
 ) -> Result<Vec<TableSchema>> {
@@ -23,14 +23,20 @@ pub async fn mapped_definitions(
 }
 
 /// Returns the target's tables, including [`mapped_definitions`].
-pub async fn all_definitions(target: &dyn Connector, spec: &JobSpec) -> Result<Vec<TableSchema>> {
+pub(crate) async fn all_definitions(
+    target: &dyn Connector,
+    spec: &JobSpec,
+) -> Result<Vec<TableSchema>> {
     let mut tables = target.writable()?.definitions().await?;
     tables.extend(mapped_definitions(target, spec).await?);
     Ok(tables)
 }
 
 /// Inspects the target like a source, including [`mapped_definitions`].
-pub async fn inspect_target_fully(target: &dyn Connector, spec: &JobSpec) -> Result<Inspection> {
+pub(crate) async fn inspect_target_fully(
+    target: &dyn Connector,
+    spec: &JobSpec,
+) -> Result<Inspection> {
     let mapped = mapped_definitions(target, spec).await?;
     let mut full = target.inspect(Role::Source, spec).await?;
     full.tables.extend(mapped);
@@ -39,7 +45,7 @@ pub async fn inspect_target_fully(target: &dyn Connector, spec: &JobSpec) -> Res
 
 /// Returns the target's objects, except those that need other tables than `tables`. The job's own
 /// patterns would miss the tables that have another name on the target.
-pub async fn target_objects<'a>(
+pub(crate) async fn target_objects<'a>(
     target: &dyn Connector,
     spec: &JobSpec,
     tables: impl IntoIterator<Item = &'a TablePlan>,
@@ -54,20 +60,20 @@ pub async fn target_objects<'a>(
 }
 
 /// The tables that exist on the job's target.
-pub struct TargetTables {
+pub(crate) struct TargetTables {
     default_schema: Option<String>,
     by_name: BTreeMap<(Option<String>, String), TableSchema>,
 }
 
 impl TargetTables {
-    pub async fn read(target: &dyn Connector, spec: &JobSpec) -> Result<TargetTables> {
+    pub(crate) async fn read(target: &dyn Connector, spec: &JobSpec) -> Result<TargetTables> {
         Ok(TargetTables::new(
             all_definitions(target, spec).await?,
             spec,
         ))
     }
 
-    pub fn new(tables: Vec<TableSchema>, spec: &JobSpec) -> TargetTables {
+    pub(crate) fn new(tables: Vec<TableSchema>, spec: &JobSpec) -> TargetTables {
         let (default_schema, mut by_name) = (naming::default_schema(&spec.target), BTreeMap::new());
         for table in tables {
             let schema = table.schema.as_ref().or(default_schema.as_ref()).cloned();
@@ -79,15 +85,15 @@ impl TargetTables {
         }
     }
 
-    pub fn all(&self) -> impl Iterator<Item = &TableSchema> {
+    pub(crate) fn all(&self) -> impl Iterator<Item = &TableSchema> {
         self.by_name.values()
     }
 
-    pub fn find(&self, table: &TablePlan) -> Option<&TableSchema> {
+    pub(crate) fn find(&self, table: &TablePlan) -> Option<&TableSchema> {
         self.named(table.target.schema.as_ref(), &table.target.name)
     }
 
-    pub fn named(&self, schema: Option<&String>, name: &str) -> Option<&TableSchema> {
+    pub(crate) fn named(&self, schema: Option<&String>, name: &str) -> Option<&TableSchema> {
         let schema = schema.or(self.default_schema.as_ref());
         // A server may store names in lowercase.
         let mut names = [name.to_owned(), name.to_lowercase()].into_iter();
@@ -96,7 +102,7 @@ impl TargetTables {
 }
 
 /// Returns the target-only columns of the `stored` table, except generated ones.
-pub fn unwritten_columns(table: &TablePlan, stored: &TableSchema) -> Vec<Column> {
+pub(crate) fn unwritten_columns(table: &TablePlan, stored: &TableSchema) -> Vec<Column> {
     let is_unwritten = |column: &&Column| {
         !table
             .written()

@@ -17,12 +17,12 @@ pub struct ArchiveTimestamp(pub Millis);
 
 impl ArchiveTimestamp {
     /// Returns the date and time in UTC, clamped to the latest representable value.
-    pub fn utc(self) -> DateTime {
+    pub(crate) fn utc(self) -> DateTime {
         Offset::UTC.to_datetime(self.timestamp())
     }
 
     /// Converts a UTC date and time. Returns `None` if it is before 1970 or out of range.
-    pub fn from_utc(clocks: DateTime) -> Option<ArchiveTimestamp> {
+    pub(crate) fn from_utc(clocks: DateTime) -> Option<ArchiveTimestamp> {
         let ms = Offset::UTC.to_timestamp(clocks).ok()?.as_millisecond();
         Some(ArchiveTimestamp(Millis(u64::try_from(ms).ok()?)))
     }

@@ -85,7 +85,7 @@ impl Finding {
     }
 
     /// Returns whether the job cannot run until the user has made a choice or changed a database.
-    pub fn needs_decision(&self) -> bool {
+    pub(crate) fn needs_decision(&self) -> bool {
         self.severity == Severity::Blocking && self.resolution.is_none()
     }
 }

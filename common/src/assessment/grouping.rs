@@ -18,7 +18,11 @@ use crate::spec::job::JobSpec;
 const TEXTS_MAX: usize = 6;
 
 /// Returns the decisions for `findings`, and takes from them the fixes that change a type family.
-pub fn group_findings(spec: &JobSpec, plan: &Plan, findings: &mut [Finding]) -> Vec<Decision> {
+pub(crate) fn group_findings(
+    spec: &JobSpec,
+    plan: &Plan,
+    findings: &mut [Finding],
+) -> Vec<Decision> {
     let columns = BTreeMap::from_iter(ColumnPair::in_plan(plan).map(|it| (it.name(), it)));
     let (mut retyped, mut settings) = (Vec::new(), Vec::new());
     for finding in findings.iter_mut() {

@@ -113,7 +113,11 @@ impl TrialPlanner<'_> {
     }
 
     /// Plans a table that consists of `column` alone.
-    pub fn plan_column(&self, column: &Column, spec: &JobSpec) -> Result<TablePlan, Failure> {
+    pub(crate) fn plan_column(
+        &self,
+        column: &Column,
+        spec: &JobSpec,
+    ) -> Result<TablePlan, Failure> {
         let rule = spec.rule_of(self.table).map(|rule| TableRule {
             columns: rule.of(&column.name).into_iter().cloned().collect(),
             filter: None,

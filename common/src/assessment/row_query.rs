@@ -60,14 +60,14 @@ pub(super) struct Terms {
 }
 
 impl Terms {
-    pub fn from_columns(engine: Engine, names: &[String]) -> Terms {
+    pub(super) fn from_columns(engine: Engine, names: &[String]) -> Terms {
         Terms {
             condition: String::new(),
             keys: names.iter().map(|name| quoted(engine, name)).collect(),
         }
     }
 
-    pub fn from_index(engine: Engine, table: &TableSchema, index: &Index) -> Terms {
+    pub(crate) fn from_index(engine: Engine, table: &TableSchema, index: &Index) -> Terms {
         let key = |column: &IndexColumn| match column.prefix {
             Some(length) => format!("substr({}, 1, {length})", quoted(engine, &column.name)),
             None => quoted(engine, &column.name),
@@ -86,7 +86,7 @@ impl Terms {
     }
 
     /// Adds the collations and prefix lengths that only the table's own key clause states.
-    pub fn with_table_clause(mut self, engine: Engine, table: &TableSchema) -> Terms {
+    pub(crate) fn with_table_clause(mut self, engine: Engine, table: &TableSchema) -> Terms {
         for item in table
             .native_ddl
             .iter()
@@ -110,7 +110,7 @@ impl Terms {
     }
 
     /// Returns whether a key is exactly this column.
-    pub fn has_key(&self, engine: Engine, column: &Column) -> bool {
+    pub(super) fn has_key(&self, engine: Engine, column: &Column) -> bool {
         let name = quoted(engine, &column.name);
         self.keys
             .iter()
@@ -119,7 +119,7 @@ impl Terms {
 
     /// Returns the columns that the terms read, directly or through generated columns. Each follows
     /// those from which it is generated.
-    pub fn columns<'a>(&self, engine: Engine, table: &'a TableSchema) -> Vec<&'a Column> {
+    pub(super) fn columns<'a>(&self, engine: Engine, table: &'a TableSchema) -> Vec<&'a Column> {
         let (mut seen, mut ordered) = (Vec::new(), Vec::new());
         for sql in self.keys.iter().chain([&self.condition]) {
             collect_columns(engine, table, sql, &mut seen, &mut ordered);

@@ -23,7 +23,7 @@ pub enum ValueProblem {
 
 impl ValueProblem {
     /// Returns the code in reports, and a description of the affected values.
-    pub fn code_and_title(self) -> (&'static str, &'static str) {
+    pub(crate) fn code_and_title(self) -> (&'static str, &'static str) {
         match self {
             Self::Loss(loss) => (loss.code(), loss.title()),
             Self::OutOfRange => (
@@ -51,7 +51,7 @@ impl ValueProblem {
     }
 
     /// Returns whether a job may succeed despite such a value.
-    pub fn is_warning(self) -> bool {
+    pub(crate) fn is_warning(self) -> bool {
         matches!(self, Self::LongKey | Self::Utf8InLatin1)
     }
 }

@@ -133,7 +133,7 @@ pub(super) struct DecodedRow<'a> {
 }
 
 impl Pipeline {
-    pub fn new(
+    pub(super) fn new(
         context: ScanContext<'_>,
         salts: &BTreeMap<String, Vec<u8>>,
     ) -> Result<Pipeline, Failure> {
@@ -165,7 +165,7 @@ impl Pipeline {
         })
     }
 
-    pub fn with_decoded<R>(
+    pub(crate) fn with_decoded<R>(
         &self,
         row: &[Option<&[u8]>],
         visit: impl FnOnce(&DecodedRow<'_>) -> R,
@@ -188,7 +188,7 @@ impl Pipeline {
     }
 
     /// Returns the problems of the output column `no`.
-    pub fn problems(&self, no: usize, row: &DecodedRow<'_>) -> Vec<ValueProblem> {
+    pub(super) fn problems(&self, no: usize, row: &DecodedRow<'_>) -> Vec<ValueProblem> {
         let unread = self
             .transform
             .source_index(no)

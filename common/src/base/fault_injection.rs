@@ -219,7 +219,7 @@ impl FaultRegistry {
 
 /// Parses a comma-separated list of `name=action[@N]`, such as `worker-after-prepare=exit@3`. File
 /// paths must not contain a comma or `@`.
-pub fn parse_faults(text: &str) -> Result<Vec<EnabledFault>, String> {
+pub(crate) fn parse_faults(text: &str) -> Result<Vec<EnabledFault>, String> {
     let mut armed = Vec::new();
     for item in text.split(',').filter(|item| !item.is_empty()) {
         let (name, rest) = item

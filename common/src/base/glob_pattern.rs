@@ -10,7 +10,7 @@ use regex_automata::meta::Regex;
 use regex_automata::util::syntax;
 
 /// Maximum length of a submitted pattern, and of all wildcard patterns of one job together.
-pub const PATTERN_BYTES_MAX: usize = 64 << 10;
+pub(crate) const PATTERN_BYTES_MAX: usize = 64 << 10;
 /// Maximum nesting depth of `{…}` in a submitted pattern.
 const DEPTH_MAX: usize = 32;
 /// Limits for stored patterns. The regex compiler fails at about the same sizes, but globset
@@ -69,7 +69,7 @@ impl<'a> Pattern<'a> {
     }
 
     /// Like [`Pattern::stored`], ignoring ASCII case.
-    pub fn stored_ignoring_case(text: &'a str) -> Pattern<'a> {
+    pub(crate) fn stored_ignoring_case(text: &'a str) -> Pattern<'a> {
         Pattern(matcher(text, Case::Insensitive).unwrap_or(Matcher::Invalid))
     }
 
@@ -95,7 +95,7 @@ pub(crate) struct PatternSet<'a> {
 }
 
 impl<'a> PatternSet<'a> {
-    pub fn stored(texts: &'a [String]) -> PatternSet<'a> {
+    pub(crate) fn stored(texts: &'a [String]) -> PatternSet<'a> {
         let texts = texts.iter().map(String::as_str);
         PatternSet {
             names: texts.clone().filter(|text| is_literal(text)).collect(),
@@ -106,11 +106,11 @@ impl<'a> PatternSet<'a> {
         }
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.names.is_empty() && self.globs.is_empty()
     }
 
-    pub fn is_match(&self, name: &str) -> bool {
+    pub(crate) fn is_match(&self, name: &str) -> bool {
         self.names.contains(name) || self.globs.iter().any(|glob| glob.is_match(name))
     }
 }

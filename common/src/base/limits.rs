@@ -17,7 +17,7 @@ pub const PARTITION_BYTES: u64 = 64 << 20;
 /// split, at bucket boundaries, before it starts.
 pub const LOAD_MS_MAX: u64 = 30_000;
 /// Default bucket size. A bucket is read with one index range scan.
-pub const BUCKET_BYTES: u64 = 16 << 20;
+pub(crate) const BUCKET_BYTES: u64 = 16 << 20;
 /// Default table size below which a table is copied as one partition, because splitting would not
 /// pay off.
 pub const SPLIT_BYTES_MIN: u64 = 8 << 20;
@@ -32,7 +32,7 @@ pub const BATCH_TABLES_MAX: usize = 64;
 /// 20 bytes per bound.
 pub const BUCKETS_PER_TABLE_MAX: u32 = 1 << 20;
 /// Maximum number of hash slices in which a table is compared. Each scans the whole table.
-pub const COMPARISON_SLICES_MAX: u32 = 16;
+pub(crate) const COMPARISON_SLICES_MAX: u32 = 16;
 /// Maximum number of tasks that verify one table.
 pub const VERIFY_PARTS_MAX: u32 = 1_024;
 /// Maximum total size of the key bounds sampled from the target to split the verification of one
@@ -42,7 +42,7 @@ pub const VERIFY_BOUNDS_BYTES_MAX: usize = 128 << 10;
 pub const PARTITIONS_MAX: u32 = 4 << 20;
 
 /// Maximum total size of a job's key bounds, which must fit in one Raft log entry.
-pub const BOUND_BYTES_MAX: usize = 24 << 20;
+pub(crate) const BOUND_BYTES_MAX: usize = 24 << 20;
 
 /// Capacity of the leader's report queue: four reports from each of 1,000 workers. A worker sends
 /// one periodic report per `REPORT_INTERVAL_MS`.
@@ -55,7 +55,7 @@ pub const EVENTS_MAX: usize = 20_000;
 /// Number of audit records that the state keeps.
 pub const AUDIT_RECORDS_MAX: usize = 20_000;
 /// Default time for which the output of a password command is reused. A token of Amazon RDS lasts three times as long.
-pub const SECRET_TTL_MS: u64 = 300_000;
+pub(crate) const SECRET_TTL_MS: u64 = 300_000;
 /// Number of finished jobs retained for `sterna jobs`.
 pub const ENDED_JOBS_MAX: usize = 100;
 /// Maximum number of tables in a job, including table partitions. Every coordinator holds the plan
@@ -160,7 +160,7 @@ pub const FOLLOW_STEADY_MS: u64 = 200_000;
 /// or a worker, and is shorter than the retries after which CDC fails.
 pub const STALL_AFTER_MS: u64 = 120_000;
 /// Default time for which a job waits for an unreachable database.
-pub const MAX_OUTAGE_MS: u64 = 7_200_000;
+pub(crate) const MAX_OUTAGE_MS: u64 = 7_200_000;
 
 /// A reloaded table is swapped in once a catch-up pass takes at most this long, which is roughly
 /// how long the other tables then pause. On a busier source, the swap happens after
@@ -296,7 +296,7 @@ pub const RECHECK_DELAY_MS: u64 = 250;
 /// Time that a recheck waits for replication to reach the end of the source's change log.
 pub const POSITION_WAIT_MS: u64 = 60_000;
 /// Length at which the values of a differing row are truncated for display.
-pub const VALUE_SHOWN_BYTES: usize = 200;
+pub(crate) const VALUE_SHOWN_BYTES: usize = 200;
 
 /// The limits that an operator or a test can configure. All others are constants.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

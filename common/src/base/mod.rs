@@ -14,5 +14,5 @@ pub mod limits;
 pub mod log_position;
 pub mod remedy;
 pub mod retry;
-pub mod secret_ref;
+pub(crate) mod secret_ref;
 pub mod shell_quoting;

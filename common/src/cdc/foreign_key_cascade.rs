@@ -116,7 +116,7 @@ pub fn reached_through(
 }
 
 /// Returns whether the cascading foreign keys differ between two definitions of a table.
-pub fn cascades_differ(before: &TableSchema, now: &TableSchema) -> bool {
+pub(crate) fn cascades_differ(before: &TableSchema, now: &TableSchema) -> bool {
     TableDifference::for_any_engine(before, now).has(changes_cascade)
 }
 

@@ -557,7 +557,7 @@ impl MappingDiagnostics {
 
     /// Records that the table cannot be created on the target and suggests excluding it. `why`
     /// completes a sentence that starts with the table name.
-    pub fn refuse_table(&mut self, table: &str, why: &str) {
+    pub(crate) fn refuse_table(&mut self, table: &str, why: &str) {
         self.tables.push(format!("{table} {why}"));
         self.fixes.insert(format!("exclude {table} with -x"));
     }

@@ -79,7 +79,7 @@ impl IdentifierRules {
 
 /// Replaces an index or constraint name that is invalid for the engine by a valid prefix and a hash
 /// of the full name, and adds a note.
-pub fn shorten_identifier(
+pub(crate) fn shorten_identifier(
     name: &mut String,
     engine: Engine,
     kind: &str,

@@ -43,7 +43,7 @@ pub(super) struct StandardObjectSyntax;
 impl ObjectSyntax for StandardObjectSyntax {}
 
 /// Quotes a name, with its schema unless that is the default.
-pub fn qualified_name(engine: Engine, name: &TableRef) -> String {
+pub(crate) fn qualified_name(engine: Engine, name: &TableRef) -> String {
     let parts = name.schema.iter().chain([&name.name]);
     Vec::from_iter(parts.map(|part| engine.facts().lexis.quoted(part))).join(".")
 }

@@ -7,7 +7,7 @@ use sqlparser::tokenizer::Token;
 use crate::schema::{CanonicalType, Column, TableSchema};
 
 /// The expression language of one engine.
-pub trait SqlDialect: Sync {
+pub(crate) trait SqlDialect: Sync {
     fn grammar(&self) -> &'static dyn sqlparser::dialect::Dialect;
 
     fn semantics(&self) -> &'static Semantics;
@@ -86,7 +86,7 @@ pub trait SqlDialect: Sync {
 }
 
 /// The rules in which engines evaluate the same SQL differently.
-pub struct Semantics {
+pub(crate) struct Semantics {
     pub typing: Typing,
     /// If set, `/` and AVG of exact numbers give a decimal with this many additional digits.
     /// Otherwise, `/` of two integers truncates.
@@ -106,7 +106,7 @@ pub struct Semantics {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Typing {
+pub(crate) enum Typing {
     /// Booleans are not numbers, and the catalog prints every conversion as a cast. A call with
     /// unexpected argument types therefore refers to a user-defined function.
     Strict,
@@ -118,7 +118,7 @@ pub enum Typing {
 
 /// How strings are compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Collation {
+pub(crate) struct Collation {
     /// Whether strings that differ in case, or in other ways such as accents, can be equal.
     pub is_insensitive: bool,
     pub ignores_trailing_spaces: bool,
@@ -126,14 +126,14 @@ pub struct Collation {
 }
 
 impl Collation {
-    pub const BINARY: Collation = Collation {
+    pub(crate) const BINARY: Collation = Collation {
         is_insensitive: false,
         ignores_trailing_spaces: false,
         sorts_by_code_point: true,
     };
 
     /// Whether only identical strings are equal.
-    pub fn is_exact(self) -> bool {
+    pub(crate) fn is_exact(self) -> bool {
         !self.is_insensitive && !self.ignores_trailing_spaces
     }
 }
@@ -151,7 +151,7 @@ pub enum CaseRules {
 
 /// How a column behaves in expressions, beyond its canonical type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Storage {
+pub(crate) enum Storage {
     Plain,
     /// Text that is padded with spaces until it is cast, or a number that is printed with zeros.
     Padded,
@@ -168,7 +168,7 @@ pub enum Storage {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum CastType {
+pub(crate) enum CastType {
     Canonical(CanonicalType),
     /// A type that can take a string literal, such as an enum.
     Label,
@@ -176,13 +176,13 @@ pub enum CastType {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RandomValue {
+pub(crate) enum RandomValue {
     Uuid,
     Hex { digits: usize, upper_case: bool },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DateField {
+pub(crate) enum DateField {
     Year,
     Quarter,
     Month,
@@ -198,7 +198,7 @@ pub enum DateField {
 
 /// The form in which the clock is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Zone {
+pub(crate) enum Zone {
     /// A point in time, for a column that converts between time zones.
     Aware,
     Session,
@@ -207,7 +207,7 @@ pub enum Zone {
 
 /// The meaning of a source function.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Function {
+pub(crate) enum Function {
     Aggregate(Aggregate),
     Conditional(Conditional),
     Number(NumberFunction),
@@ -227,7 +227,7 @@ pub enum Function {
 
 /// What a function returns for a path in a JSON document.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum JsonFunction {
+pub(crate) enum JsonFunction {
     Document,
     /// The content of a string, or the JSON text of another value.
     Text,
@@ -238,7 +238,7 @@ pub enum JsonFunction {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Aggregate {
+pub(crate) enum Aggregate {
     Count,
     Sum,
     Average,
@@ -251,7 +251,7 @@ pub enum Aggregate {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Conditional {
+pub(crate) enum Conditional {
     Coalesce,
     If,
     IsNull,
@@ -260,7 +260,7 @@ pub enum Conditional {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NumberFunction {
+pub(crate) enum NumberFunction {
     Abs,
     Round,
     Floor,
@@ -268,7 +268,7 @@ pub enum NumberFunction {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TextFunction {
+pub(crate) enum TextFunction {
     Concat { skips_nulls: bool },
     ConcatWithSeparator,
     Lower,
@@ -286,7 +286,7 @@ pub enum TextFunction {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TimeFunction {
+pub(crate) enum TimeFunction {
     Now(Zone),
     Today(Zone),
     TimeOfDay(Zone),
@@ -309,7 +309,7 @@ pub enum TimeFunction {
 
 impl Function {
     /// Resolves the functions that have the same name and meaning in every engine.
-    pub fn standard(name: &str) -> Option<Function> {
+    pub(crate) fn standard(name: &str) -> Option<Function> {
         Some(match name {
             "count" => Function::Aggregate(Aggregate::Count),
             "sum" => Function::Aggregate(Aggregate::Sum),
@@ -343,7 +343,7 @@ impl Function {
 /// An operation whose spelling depends on the target. Unless stated otherwise, the result is NULL
 /// if an operand is NULL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Operation {
+pub(crate) enum Operation {
     /// NULL with the type that the operand names.
     TypedNull,
     /// Equality in which NULL equals NULL.

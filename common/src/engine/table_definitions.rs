@@ -7,7 +7,7 @@ use crate::sql::lexer::Syntax;
 
 /// A part of a table's native DDL that the other fields of [`TableSchema`] do not describe.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Property {
+pub(crate) enum Property {
     /// The identity clause or the owned sequence of a column.
     Identity(String),
     OnUpdate(String),
@@ -24,10 +24,10 @@ pub enum Property {
 
 /// The SQL text of each property, without the table's own name.
 #[derive(Debug, Default)]
-pub struct NativeProperties(BTreeMap<Property, String>);
+pub(crate) struct NativeProperties(BTreeMap<Property, String>);
 
 impl NativeProperties {
-    pub fn append(&mut self, property: Property, sql: &str) {
+    pub(crate) fn append(&mut self, property: Property, sql: &str) {
         let text = self.0.entry(property).or_default();
         if !text.is_empty() {
             text.push(' ');
@@ -36,13 +36,13 @@ impl NativeProperties {
     }
 
     /// Returns an empty text if the table lacks the property.
-    pub fn get(&self, property: Property) -> &str {
+    pub(crate) fn get(&self, property: Property) -> &str {
         self.0.get(&property).map_or("", String::as_str)
     }
 }
 
 /// An engine's table definitions, as its connector inspects them.
-pub trait TableDefinitions: Sync {
+pub(crate) trait TableDefinitions: Sync {
     /// Splits the native DDL into properties. Unknown clauses count as options.
     fn native_properties(&self, table: &TableSchema) -> NativeProperties;
 
@@ -74,7 +74,7 @@ pub fn top_level_words(syntax: Syntax, sql: &str) -> Vec<&str> {
 }
 
 /// Returns whether `new` has all labels of `old`, in the same order.
-pub fn keeps_labels(old: &[String], new: &[String]) -> bool {
+pub(crate) fn keeps_labels(old: &[String], new: &[String]) -> bool {
     let mut remaining = new.iter();
     old.iter()
         .all(|label| remaining.any(|other| other == label))

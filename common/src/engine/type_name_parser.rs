@@ -82,7 +82,7 @@ impl ParsedTypeName {
 }
 
 /// Returns whether a type name contains TEXT or CHAR.
-pub fn is_text_type_name(native: &str) -> bool {
+pub(crate) fn is_text_type_name(native: &str) -> bool {
     let upper = native.to_ascii_uppercase();
     upper.contains("TEXT") || upper.contains("CHAR")
 }

@@ -122,7 +122,7 @@ impl TablePlan {
     }
 
     /// Returns [`TablePlan::rows`] with the types that the values have before their conversion.
-    pub fn unconverted_rows(&self) -> Cow<'_, TableSchema> {
+    pub(crate) fn unconverted_rows(&self) -> Cow<'_, TableSchema> {
         let mut rows = Cow::Borrowed(self.rows());
         for (row, verdict) in self.rows().copied_columns().zip(&self.columns) {
             if verdict.conversion.is_some()
@@ -154,7 +154,7 @@ impl TablePlan {
     }
 
     /// Returns the source column of a column of [`TablePlan::rows`], or `None` if it is computed.
-    pub fn source_column(&self, row: &Column) -> Option<&Column> {
+    pub(crate) fn source_column(&self, row: &Column) -> Option<&Column> {
         self.source.column(self.source_name(&row.name))
     }
 

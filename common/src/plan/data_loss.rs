@@ -67,7 +67,7 @@ losses! {
 
 impl Loss {
     /// Returns whether accepting this loss replaces the affected values with NULL.
-    pub fn leaves_null(self) -> bool {
+    pub(crate) fn leaves_null(self) -> bool {
         matches!(
             self,
             Loss::ZeroDate

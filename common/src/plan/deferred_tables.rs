@@ -123,7 +123,7 @@ impl Plan {
 
     /// Estimates how much the final sync of `tables` adds to the write downtime. Nothing shows how
     /// many rows of a deferred table have changed, so all of them count.
-    pub fn final_sync_ms(&self, tables: &BTreeSet<TableNo>) -> u64 {
+    pub(crate) fn final_sync_ms(&self, tables: &BTreeSet<TableNo>) -> u64 {
         let deferred = tables.iter().filter(|no| self.is_deferred(**no));
         let rows: u64 = deferred
             .map(|no| self.table(*no).source.rows_estimate)

@@ -24,7 +24,7 @@ type Expressions = BTreeMap<String, GeneratedExpression>;
 pub(super) struct GeneratedColumns(Vec<Expressions>);
 
 impl GeneratedColumns {
-    pub fn find(catalog: &Catalog) -> GeneratedColumns {
+    pub(super) fn find(catalog: &Catalog) -> GeneratedColumns {
         let from = catalog.source.engine;
         let expressions = |table: &TableSchema| {
             if from == catalog.target.engine
@@ -51,7 +51,7 @@ impl GeneratedColumns {
 
     /// Decides for each column whether the target computes it. It stays an ordinary column if it is
     /// one in an `existing` table or in an `earlier` plan.
-    pub fn assign(
+    pub(super) fn assign(
         self,
         plan: &mut Plan,
         existing: Option<&ExistingObjects>,
@@ -336,11 +336,11 @@ fn reject_overwritten_values(table: &TablePlan) -> Result<(), Failure> {
 }
 
 /// The generation expression, if any, of each column of each table after rules are applied.
-pub struct GenerationExpressions(Vec<Vec<Option<GeneratedExpression>>>);
+pub(super) struct GenerationExpressions(Vec<Vec<Option<GeneratedExpression>>>);
 
 /// Turns generated columns into ordinary ones, so that their values are read. Returns the
 /// expressions from `shaping`, which was computed before this change.
-pub fn take_generation_expressions(
+pub(crate) fn take_generation_expressions(
     catalog: &mut Catalog,
     shaping: TransformedTables,
 ) -> GenerationExpressions {
@@ -357,7 +357,7 @@ pub fn take_generation_expressions(
 
 impl GenerationExpressions {
     /// Restores the generation expressions in the table definitions that the archive stores.
-    pub fn again(self, mapped: &mut MappedTables) {
+    pub(super) fn again(self, mapped: &mut MappedTables) {
         for ((table, _), expression) in mapped.tables.iter_mut().zip(self.0) {
             for (column, expression) in table.columns.iter_mut().zip(expression) {
                 column.generated = expression;

@@ -57,7 +57,7 @@ impl Accepted {
     }
 
     /// Returns the acceptance that an omission with this consequence needs, if any.
-    pub fn for_omission(consequence: Consequence) -> Option<Accepted> {
+    pub(crate) fn for_omission(consequence: Consequence) -> Option<Accepted> {
         match consequence {
             Consequence::Rows => Some(Self::OmittedRows),
             Consequence::Protection => Some(Self::OmittedProtection),
@@ -98,12 +98,12 @@ impl LossAcceptance {
 
     /// Accepts a loss in every column on Sterna's behalf, as a comparison does. Unlike a user's
     /// acceptance, it does not affect how values are converted.
-    pub fn implied(loss: Loss) -> LossAcceptance {
+    pub(crate) fn implied(loss: Loss) -> LossAcceptance {
         Self::conversion(loss, IMPLIED_PATTERN.to_owned())
     }
 
     /// Lets reverse replication round the values of every column as the source's engine would.
-    pub fn reverse_rounding() -> LossAcceptance {
+    pub(crate) fn reverse_rounding() -> LossAcceptance {
         LossAcceptance {
             loss: Accepted::ReverseRounding,
             column: "*".to_owned(),

@@ -628,7 +628,7 @@ fn check_partition_limit(plan: Plan) -> Result<Plan, Failure> {
 }
 
 /// Returns the note for an object that is not migrated because the engines differ.
-pub fn not_migrated_note(object: &SchemaObject) -> String {
+pub(crate) fn not_migrated_note(object: &SchemaObject) -> String {
     format!(
         "{} {}: not migrated to a different engine",
         object.kind, object.name

@@ -165,7 +165,12 @@ const PARTITIONS_PER_SLOT: u64 = 4;
 /// Returns a table's partition count, at least `ceil(bytes / partition_bytes)`. A table worth
 /// splitting gets a multiple of `slots`: at least one partition per slot, and more if each stays
 /// above `split_bytes_min`.
-pub fn partition_count(bytes: u64, partition_bytes: u64, split_bytes_min: u64, slots: u32) -> u32 {
+pub(crate) fn partition_count(
+    bytes: u64,
+    partition_bytes: u64,
+    split_bytes_min: u64,
+    slots: u32,
+) -> u32 {
     let by_size = bytes.div_ceil(partition_bytes.max(1)).max(1);
     let slots = u64::from(slots.max(1));
     if bytes < split_bytes_min || slots == 1 {
@@ -180,7 +185,7 @@ pub fn partition_count(bytes: u64, partition_bytes: u64, split_bytes_min: u64, s
 
 /// Returns a table's bucket count: the smallest multiple of `partitions` at which no bucket exceeds
 /// `bucket_bytes`.
-pub fn bucket_count(bytes: u64, bucket_bytes: u64, partitions: u32) -> u64 {
+pub(crate) fn bucket_count(bytes: u64, bucket_bytes: u64, partitions: u32) -> u64 {
     let buckets = bytes.div_ceil(bucket_bytes.max(1)).max(1);
     buckets.next_multiple_of(u64::from(partitions.max(1)))
 }

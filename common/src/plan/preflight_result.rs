@@ -114,6 +114,6 @@ pub fn visibility_note(check: &Check) -> Option<String> {
 }
 
 /// Whether a stored note carries the code of a [`visibility_note`].
-pub fn is_visibility_note(note: &str) -> bool {
+pub(crate) fn is_visibility_note(note: &str) -> bool {
     note.starts_with(Code::NotVisible.as_str())
 }

@@ -199,7 +199,7 @@ impl TablePlan {
 
 /// Returns `others` without the tables that were dropped on the source and not recreated, so that
 /// their table and index names can be reused.
-pub fn without_dropped_tables<'a>(
+pub(super) fn without_dropped_tables<'a>(
     others: &'a [TablePlan],
     spec: &JobSpec,
     tables: &[InspectedTable],
@@ -241,7 +241,7 @@ pub fn with_planned_rules(
 
 /// Merges `tables` into `others`, replacing tables of the same name. Also returns the resulting
 /// index of each of `tables`.
-pub fn merge_tables<'a>(
+pub(crate) fn merge_tables<'a>(
     tables: &[&'a TableSchema],
     others: &'a [Cow<'_, TableSchema>],
 ) -> (Vec<&'a TableSchema>, Vec<usize>) {

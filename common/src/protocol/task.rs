@@ -332,7 +332,7 @@ impl TaskKind {
     }
 
     /// Returns whether the task uses only the source.
-    pub fn is_at_source(&self) -> bool {
+    pub(crate) fn is_at_source(&self) -> bool {
         match self {
             TaskKind::Snapshot(task) => !matches!(**task, SnapshotTask::Discard { .. }),
             kind => matches!(kind, TaskKind::Secure | TaskKind::Release),

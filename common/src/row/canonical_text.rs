@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use core::net::IpAddr;
 
 /// Parses the year, month and day of `YYYY-MM-DD…` without checking their ranges.
-pub fn date_parts(cell: &[u8]) -> Option<(u32, u32, u32)> {
+pub(crate) fn date_parts(cell: &[u8]) -> Option<(u32, u32, u32)> {
     let number = |digits: &[u8]| -> Option<u32> {
         digits.iter().try_fold(0_u32, |number, digit| {
             let digit = digit.is_ascii_digit().then(|| u32::from(digit - b'0'))?;
@@ -31,7 +31,7 @@ pub fn is_date(text: &str) -> bool {
 
 /// Returns whether `cell` starts with a well-formed but nonexistent date, such as `0000-00-00` or
 /// February 30.
-pub fn is_zero_date(cell: &[u8]) -> bool {
+pub(crate) fn is_zero_date(cell: &[u8]) -> bool {
     let Some((year, month, day)) = date_parts(cell) else {
         return false;
     };
@@ -46,13 +46,13 @@ pub fn is_zero_date(cell: &[u8]) -> bool {
 }
 
 /// Counts the digits before and after the decimal point, ignoring leading and trailing zeros.
-pub fn decimal_digit_counts(cell: &[u8]) -> Option<(u32, u32)> {
+pub(crate) fn decimal_digit_counts(cell: &[u8]) -> Option<(u32, u32)> {
     let (before, after) = split_decimal(cell)?;
     Some((before.len() as u32, after.len() as u32))
 }
 
 /// Returns the digits before and after the decimal point, without leading and trailing zeros.
-pub fn split_decimal(cell: &[u8]) -> Option<(&[u8], &[u8])> {
+pub(crate) fn split_decimal(cell: &[u8]) -> Option<(&[u8], &[u8])> {
     let unsigned = cell
         .strip_prefix(b"-")
         .or(cell.strip_prefix(b"+"))
@@ -75,7 +75,7 @@ pub fn split_decimal(cell: &[u8]) -> Option<(&[u8], &[u8])> {
 }
 
 /// Converts a number in scientific notation to plain decimal notation, without rounding.
-pub fn expand_exponent(cell: &[u8]) -> Option<Vec<u8>> {
+pub(crate) fn expand_exponent(cell: &[u8]) -> Option<Vec<u8>> {
     let text = std::str::from_utf8(cell).ok()?;
     let (mantissa, exponent) = text.split_once(['e', 'E'])?;
     let exponent: i32 = exponent.parse().ok().filter(|e: &i32| e.abs() <= 400)?;
@@ -108,7 +108,7 @@ pub fn trim_fraction_zeros(cell: &[u8]) -> &[u8] {
 }
 
 /// Normalizes a decimal number by removing redundant zeros and a redundant sign.
-pub fn canonical_decimal(cell: &[u8]) -> Cow<'_, [u8]> {
+pub(crate) fn canonical_decimal(cell: &[u8]) -> Cow<'_, [u8]> {
     let stripped = trim_fraction_zeros(cell);
     let (negative, digits) = match stripped.strip_prefix(b"-") {
         Some(digits) => (true, digits),
@@ -133,7 +133,7 @@ pub fn canonical_decimal(cell: &[u8]) -> Cow<'_, [u8]> {
 }
 
 /// Normalizes an IP address. The prefix length is omitted if it covers the whole address.
-pub fn canonical_inet(cell: &[u8]) -> Cow<'_, [u8]> {
+pub(crate) fn canonical_inet(cell: &[u8]) -> Cow<'_, [u8]> {
     let parts = || -> Option<(IpAddr, Option<u8>)> {
         let text = std::str::from_utf8(cell).ok()?;
         match text.split_once('/') {

@@ -22,7 +22,7 @@ pub struct Digest {
 
 impl Digest {
     /// Adds one row, given its hash from [`RowHasher`].
-    pub fn add_hash(&mut self, hash: u128) {
+    pub(crate) fn add_hash(&mut self, hash: u128) {
         self.rows += 1;
         self.sum = self.sum.wrapping_add(hash);
     }
@@ -162,7 +162,7 @@ mod hex128 {
     use serde::de::Error;
     use serde::{Deserialize, Deserializer, Serializer};
 
-    pub fn serialize<S: Serializer>(sum: &u128, s: S) -> Result<S::Ok, S::Error> {
+    pub(super) fn serialize<S: Serializer>(sum: &u128, s: S) -> Result<S::Ok, S::Error> {
         if s.is_human_readable() {
             s.serialize_str(&format!("{sum:032x}"))
         } else {
@@ -170,7 +170,7 @@ mod hex128 {
         }
     }
 
-    pub fn deserialize<'de, D: Deserializer<'de>>(d: D) -> Result<u128, D::Error> {
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(d: D) -> Result<u128, D::Error> {
         if d.is_human_readable() {
             let text = String::deserialize(d)?;
             u128::from_str_radix(&text, 16).map_err(D::Error::custom)

@@ -15,7 +15,7 @@ const DEPTH_MAX: usize = 1_000;
 const EXPONENT_DIGITS_MAX: usize = 30;
 
 /// Returns the canonical form of `document`, or the input unchanged if it is not valid JSON.
-pub fn canonical_json(document: &[u8]) -> Cow<'_, [u8]> {
+pub(crate) fn canonical_json(document: &[u8]) -> Cow<'_, [u8]> {
     if std::str::from_utf8(document).is_err() {
         return Cow::Borrowed(document);
     }

@@ -1,11 +1,11 @@
 //! The hash with which PostgreSQL assigns a one-column key to a hash partition on a little-endian
 //! server: Bob Jenkins' lookup3 with a fixed seed. A key belongs to partition `hash % modulus`.
 
-pub const SEED: u64 = 0x7a5b_2236_7996_dcfd;
+pub(crate) const SEED: u64 = 0x7a5b_2236_7996_dcfd;
 /// Added to the hash of the key's type, modulo 2^64.
-pub const OFFSET: u64 = 0x49a0_f4dd_15e5_a8e3;
+pub(crate) const OFFSET: u64 = 0x49a0_f4dd_15e5_a8e3;
 /// The last rounds, as `(x, y, bits)`: `state[x] = (state[x] ^ state[y]) - rotate(state[y], bits)`.
-pub const FINAL_ROUNDS: [(usize, usize, u32); 7] = [
+pub(crate) const FINAL_ROUNDS: [(usize, usize, u32); 7] = [
     (2, 1, 14),
     (0, 2, 11),
     (1, 0, 25),
@@ -18,7 +18,7 @@ const BLOCK_BYTES: usize = 12;
 
 /// The type as which a key is hashed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum HashedType {
+pub(crate) enum HashedType {
     Integer,
     Text,
     Uuid,
@@ -26,7 +26,7 @@ pub enum HashedType {
 
 impl HashedType {
     /// Returns the name of the CEL function that maps a key and a modulus to the remainder.
-    pub const fn function(self) -> &'static str {
+    pub(crate) const fn function(self) -> &'static str {
         match self {
             HashedType::Integer | HashedType::Text => "hashPartition",
             HashedType::Uuid => "uuidHashPartition",
@@ -35,7 +35,7 @@ impl HashedType {
 }
 
 /// Returns the state before the first byte of a key with `length` bytes.
-pub fn initial_state(length: usize) -> [u32; 3] {
+pub(crate) fn initial_state(length: usize) -> [u32; 3] {
     let start = (0x9e37_79b9_u32 + 3_923_095).wrapping_add(length as u32);
     mix([
         start.wrapping_add((SEED >> 32) as u32),
@@ -45,13 +45,13 @@ pub fn initial_state(length: usize) -> [u32; 3] {
 }
 
 /// Hashes a signed or unsigned integer. The result does not depend on the width of its type.
-pub fn hash_integer(value: i128) -> u64 {
+pub(crate) fn hash_integer(value: i128) -> u64 {
     let high = (value >> 32) as u32;
     let folded = value as u32 ^ if value < 0 { !high } else { high };
     hash_bytes(&folded.to_le_bytes())
 }
 
-pub fn hash_bytes(key: &[u8]) -> u64 {
+pub(crate) fn hash_bytes(key: &[u8]) -> u64 {
     let mut state = initial_state(key.len());
     let (blocks, rest) = key.as_chunks::<BLOCK_BYTES>();
     for block in blocks {

@@ -30,7 +30,7 @@ impl RowHash {
     }
 
     /// Returns a sample with one bucket per class.
-    pub fn to_sample(&self) -> KeySample {
+    pub(crate) fn to_sample(&self) -> KeySample {
         KeySample {
             key: self.to_key(),
             bounds: (1..self.classes).map(class_bound).collect(),

@@ -124,7 +124,7 @@ impl CanonicalType {
     /// Returns whether a cast to `other` only changes precision. Sterna then rounds the values
     /// itself, so the result can be verified. Returns false for equal types, where only a cast to
     /// an unknown native type can change values.
-    pub fn rounds_to(&self, other: &CanonicalType) -> bool {
+    pub(crate) fn rounds_to(&self, other: &CanonicalType) -> bool {
         use CanonicalType as T;
         let kind = |ty: &T| match ty {
             T::Int { .. } | T::Decimal { .. } | T::Numeric | T::Float32 | T::Float64 => 1,

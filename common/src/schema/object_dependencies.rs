@@ -8,7 +8,7 @@ use super::{SchemaObject, TableSchema};
 
 /// Reduces each object's [dependencies](SchemaObject::needs) to tables, by replacing views with the
 /// tables that they read.
-pub fn resolve_table_dependencies<'a>(
+pub(crate) fn resolve_table_dependencies<'a>(
     objects: &mut [SchemaObject],
     tables: impl Iterator<Item = &'a TableSchema>,
 ) {

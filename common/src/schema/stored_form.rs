@@ -48,7 +48,7 @@ impl StoredForm {
     }
 
     /// Returns the length of a time unit, or `None` for the other forms.
-    pub fn unit_ns(self) -> Option<u64> {
+    pub(crate) fn unit_ns(self) -> Option<u64> {
         const SECOND: u64 = 1_000_000_000;
         match self {
             StoredForm::Days => Some(86_400 * SECOND),
@@ -63,7 +63,7 @@ impl StoredForm {
     }
 
     /// Returns whether the values denote timestamps or durations.
-    pub fn is_temporal(self) -> bool {
+    pub(crate) fn is_temporal(self) -> bool {
         !matches!(
             self,
             StoredForm::Text | StoredForm::Bytes | StoredForm::Number

@@ -120,22 +120,27 @@ pub(super) mod stored {
         }
     }
 
-    pub fn serialize<S: Serializer>(text: &str, to: S) -> Result<S::Ok, S::Error> {
+    pub(crate) fn serialize<S: Serializer>(text: &str, to: S) -> Result<S::Ok, S::Error> {
         Side::new(text).serialize(to)
     }
 
-    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
         Side::deserialize(from).map(Side::into_text)
     }
 
-    pub mod optional {
+    pub(crate) mod optional {
         use super::{Deserialize, Deserializer, Serialize, Serializer, Side};
 
-        pub fn serialize<S: Serializer>(text: &Option<String>, to: S) -> Result<S::Ok, S::Error> {
+        pub(crate) fn serialize<S: Serializer>(
+            text: &Option<String>,
+            to: S,
+        ) -> Result<S::Ok, S::Error> {
             text.as_deref().map(Side::new).serialize(to)
         }
 
-        pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Option<String>, D::Error> {
+        pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
+            from: D,
+        ) -> Result<Option<String>, D::Error> {
             Ok(Option::<Side>::deserialize(from)?.map(Side::into_text))
         }
     }

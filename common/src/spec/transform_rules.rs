@@ -105,22 +105,22 @@ impl ColumnRule {
     }
 
     /// Returns the target type that the cast sets, if any.
-    pub fn cast_type(&self) -> Option<&str> {
+    pub(crate) fn cast_type(&self) -> Option<&str> {
         cast::split(self.cast.as_deref()?).0
     }
 
     /// Returns the conversion that the cast requests. Job validation rejects an invalid one.
-    pub fn cast_clause(&self) -> Option<CastClause> {
+    pub(crate) fn cast_clause(&self) -> Option<CastClause> {
         Cast::parse(self.cast.as_deref()?).ok()?.clause
     }
 
     /// Sets the cast's type and keeps its conversion.
-    pub fn set_cast_type(&mut self, type_name: &str) {
+    pub(crate) fn set_cast_type(&mut self, type_name: &str) {
         self.cast = Some(Cast::new(Some(type_name), self.cast_clause()).to_string());
     }
 
     /// Sets the cast's conversion and keeps its type.
-    pub fn set_cast_clause(&mut self, clause: CastClause) {
+    pub(crate) fn set_cast_clause(&mut self, clause: CastClause) {
         self.cast = Some(Cast::new(self.cast_type(), Some(clause)).to_string());
     }
 
@@ -169,7 +169,7 @@ pub enum Trim {
 }
 
 /// Length in characters of a value masked by hashing.
-pub const HASH_CHARS: u32 = 64;
+pub(crate) const HASH_CHARS: u32 = 64;
 
 /// The method of masking a column's values. NULL stays NULL.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -215,7 +215,7 @@ impl TypeCast {
         Cast::parse(&self.to).ok()?.clause
     }
 
-    pub fn is_case_insensitive_class(&self) -> bool {
+    pub(crate) fn is_case_insensitive_class(&self) -> bool {
         self.from == cast::CASE_INSENSITIVE
     }
 
@@ -233,7 +233,7 @@ impl TypeCast {
 
     /// Returns whether the cast applies to the column. `json` also matches MariaDB's JSON columns,
     /// which its catalog reports as LONGTEXT.
-    pub fn takes_column(&self, column: &Column) -> bool {
+    pub(crate) fn takes_column(&self, column: &Column) -> bool {
         self.takes(&column.native_type)
             || (column.canonical == CanonicalType::Json && self.takes("json"))
     }

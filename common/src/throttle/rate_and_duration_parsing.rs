@@ -125,7 +125,7 @@ fn require_positive(rate: u64) -> Result<u64, String> {
 }
 
 /// Formats a count, with a `k` or `M` suffix if that is exact: `50k`, `1500`.
-pub fn abbreviate_count(number: u64) -> String {
+pub(crate) fn abbreviate_count(number: u64) -> String {
     match number {
         n if n >= 1_000_000 && n % 1_000_000 == 0 => format!("{}M", n / 1_000_000),
         n if n >= 1_000 && n % 1_000 == 0 => format!("{}k", n / 1_000),

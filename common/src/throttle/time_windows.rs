@@ -92,7 +92,7 @@ impl fmt::Display for Weekdays {
 pub struct TimeOfDay(u16);
 
 impl TimeOfDay {
-    pub const MIDNIGHT: TimeOfDay = TimeOfDay(0);
+    pub(crate) const MIDNIGHT: TimeOfDay = TimeOfDay(0);
     pub const END: TimeOfDay = TimeOfDay(MINUTES_PER_DAY);
 }
 

@@ -12,7 +12,7 @@ mod target_value_checks;
 #[cfg(test)]
 mod tests;
 mod trim_nullif_and_mask;
-pub mod uuid_format;
+pub(crate) mod uuid_format;
 pub(crate) mod value_errors;
 
 use std::borrow::Cow;
@@ -200,7 +200,7 @@ impl Transform {
 
     /// Returns whether the transformation needs complete rows, because it has a filter or a
     /// computed column.
-    pub fn looks_at_rows(&self) -> bool {
+    pub(crate) fn looks_at_rows(&self) -> bool {
         let computed = |output: &OutputColumn| matches!(output.from, OutputOrigin::Computed(..));
         self.filter.is_some() || self.outputs.iter().any(computed)
     }

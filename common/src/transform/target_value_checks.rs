@@ -18,7 +18,7 @@ const YEAR_RANGE: std::ops::RangeInclusive<i128> = 1_901..=2_155;
 
 /// The result of checking one value against the target type.
 #[derive(Debug, PartialEq, Eq)]
-pub enum ValueFit<'a> {
+pub(super) enum ValueFit<'a> {
     /// The target can store the value as it is.
     Fits,
     /// The target can store the same value in this notation.
@@ -32,7 +32,7 @@ pub enum ValueFit<'a> {
 
 /// A check of one column's values for one kind of loss.
 #[derive(Debug)]
-pub struct ValueCheck {
+pub(super) struct ValueCheck {
     pub loss: Loss,
     pub accepted: bool,
     /// Whether excess fractional seconds are rounded instead of truncated.
@@ -51,7 +51,11 @@ pub struct ValueCheck {
 
 impl ValueCheck {
     /// Returns the checks of a column in the order in which they run.
-    pub fn for_column(verdict: &ColumnVerdict, row: &Column, target: &Column) -> Vec<ValueCheck> {
+    pub(super) fn for_column(
+        verdict: &ColumnVerdict,
+        row: &Column,
+        target: &Column,
+    ) -> Vec<ValueCheck> {
         let mut losses = Vec::from_iter(verdict.losses.iter().map(|it| (it.loss, it.accepted)));
         let conversion = verdict.converter();
         if conversion.as_ref().is_some_and(|it| !it.can_fail()) {
@@ -96,7 +100,12 @@ impl ValueCheck {
     }
 
     /// Creates the check for a loss, or returns `None` if that loss is detected elsewhere.
-    pub fn new(loss: Loss, accepted: bool, row: &Column, target: &Column) -> Option<ValueCheck> {
+    pub(super) fn new(
+        loss: Loss,
+        accepted: bool,
+        row: &Column,
+        target: &Column,
+    ) -> Option<ValueCheck> {
         let (loss, accepted) = match loss {
             Loss::ZeroDate
             | Loss::DateRange
@@ -129,7 +138,7 @@ impl ValueCheck {
         })
     }
 
-    pub fn look<'a>(&self, cell: &'a [u8]) -> ValueFit<'a> {
+    pub(super) fn look<'a>(&self, cell: &'a [u8]) -> ValueFit<'a> {
         use CanonicalType as T;
         let fit = self.check(cell);
         if self.rounds_times

@@ -10,7 +10,7 @@ use crate::schema::{CanonicalType, CellForm};
 use crate::spec::transform_rules::{ColumnRule, Mask, Trim};
 
 /// The compiled trim, null_if and mask steps of one column.
-pub struct ValueRule {
+pub(super) struct ValueRule {
     trim: Option<Trim>,
     /// Whether cells are dynamically typed SQLite values, which start with a storage class byte.
     dynamic: bool,
@@ -38,7 +38,7 @@ impl std::fmt::Debug for ValueRule {
 impl ValueRule {
     /// Compiles a column rule. Returns `None` if it changes no values, and an error if a required
     /// salt is missing or empty.
-    pub fn new(
+    pub(super) fn new(
         rule: &ColumnRule,
         canonical: &CanonicalType,
         salt: Option<&[u8]>,
@@ -71,12 +71,12 @@ impl ValueRule {
         }))
     }
 
-    pub fn hides(&self) -> bool {
+    pub(super) fn hides(&self) -> bool {
         self.mask.is_some()
     }
 
     /// Applies the rule to a value. `None` means NULL.
-    pub fn of<'a>(&self, cell: &'a [u8]) -> Option<Cow<'a, [u8]>> {
+    pub(super) fn of<'a>(&self, cell: &'a [u8]) -> Option<Cow<'a, [u8]>> {
         let class = if self.dynamic {
             cell.first().copied()
         } else {

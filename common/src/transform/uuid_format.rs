@@ -13,14 +13,14 @@ const HYPHENATED_CHARS: u32 = 36;
 
 /// The text format of UUIDs on the target: without hyphens (`Bare`) or with them (`Whole`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum UuidFormat {
+pub(crate) enum UuidFormat {
     Bare,
     Whole,
 }
 
 impl UuidFormat {
     /// Returns the format to convert to, or `None` if the two columns need no UUID conversion.
-    pub fn new(row: &Column, target: &Column) -> Option<UuidFormat> {
+    pub(crate) fn new(row: &Column, target: &Column) -> Option<UuidFormat> {
         match (&row.canonical, &target.canonical) {
             (CanonicalType::Uuid, CanonicalType::Text { max_chars }) => {
                 let length =
@@ -33,7 +33,7 @@ impl UuidFormat {
     }
 
     /// Returns the losses that this conversion can cause.
-    pub fn losses(self) -> Vec<Loss> {
+    pub(crate) fn losses(self) -> Vec<Loss> {
         match self {
             UuidFormat::Bare => Vec::new(),
             UuidFormat::Whole => vec![Loss::NotAMember],
@@ -41,7 +41,7 @@ impl UuidFormat {
     }
 
     /// Reformats a UUID. Any other value is returned unchanged and left to the value checks.
-    pub fn of<'a>(self, cell: Cow<'a, [u8]>) -> Cow<'a, [u8]> {
+    pub(crate) fn of<'a>(self, cell: Cow<'a, [u8]>) -> Cow<'a, [u8]> {
         let Some(hyphenated) = canonical_uuid(&cell).map(Cow::into_owned) else {
             return cell;
         };

@@ -25,7 +25,7 @@ const BUCKET_ROWS: u64 = 64;
 const INLINE_BYTES_MAX: usize = 64 << 10;
 
 /// Returns the number of hash buckets for a range with about this many rows.
-pub fn buckets_for(rows: u64) -> usize {
+pub(crate) fn buckets_for(rows: u64) -> usize {
     rows.div_ceil(BUCKET_ROWS).clamp(16, BUCKETS_MAX) as usize
 }
 

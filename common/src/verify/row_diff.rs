@@ -61,7 +61,10 @@ pub fn classify_key(key: u128, source: &RowMultiset, target: &RowMultiset) -> Ve
 }
 
 /// Pairs source and target rows by key and returns the mismatches. Both inputs are cleared.
-pub fn pair_rows(source: &mut Vec<RowHashes>, target: &mut Vec<RowHashes>) -> Vec<RowMismatch> {
+pub(crate) fn pair_rows(
+    source: &mut Vec<RowHashes>,
+    target: &mut Vec<RowHashes>,
+) -> Vec<RowMismatch> {
     source.sort_unstable();
     target.sort_unstable();
     let mut found = Vec::new();
@@ -303,7 +306,7 @@ pub mod tests {
         }
     }
 
-    pub fn checksummer(keyed: bool) -> RowChecksummer {
+    pub(crate) fn checksummer(keyed: bool) -> RowChecksummer {
         let key: Vec<String> = keyed.then(|| "k".to_owned()).into_iter().collect();
         RowChecksummer::new(&table(), CellForm::Canonical, CellEncoding::Plain, &key)
     }

@@ -98,7 +98,7 @@ pub fn source_schema_changes(
 
 /// Builds the difference for an object that was dropped on the source but still exists on the
 /// target.
-pub fn dropped_on_source(kind: &str, object: &str, name: &str) -> SchemaDifference {
+pub(crate) fn dropped_on_source(kind: &str, object: &str, name: &str) -> SchemaDifference {
     SchemaDifference {
         object: object.to_owned(),
         kind: kind.to_owned(),

@@ -87,7 +87,7 @@ impl<T> SharedVec<T> {
     }
 
     /// Removes up to `count` items from the front.
-    pub fn drop_front(&mut self, count: usize) {
+    pub(crate) fn drop_front(&mut self, count: usize) {
         let count = count.min(self.length);
         self.chunks.drain(..self.locate(count).0);
         self.dropped += count;

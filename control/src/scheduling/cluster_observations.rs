@@ -133,7 +133,7 @@ impl ClusterView {
     }
 
     /// Estimates a job's lag while no task reports it, as the last known lag plus the time since.
-    pub fn lag_since(&self, job: JobId) -> Option<u64> {
+    pub(crate) fn lag_since(&self, job: JobId) -> Option<u64> {
         let (at, lag) = self.lags.get(&job)?;
         Some(lag + self.now.since(*at))
     }

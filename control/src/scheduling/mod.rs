@@ -10,7 +10,7 @@ mod member_order;
 pub mod parallelism;
 pub mod placement;
 pub mod planning;
-pub mod progress_tracker;
+pub(crate) mod progress_tracker;
 pub(crate) mod scaling;
 pub mod scheduler;
 pub(crate) mod shortage;

@@ -102,7 +102,7 @@ fn unit_limits(
 }
 
 impl Parallelism {
-    pub fn of_job(state: &State, view: &ClusterView, id: JobId, job: &Job) -> Parallelism {
+    pub(crate) fn of_job(state: &State, view: &ClusterView, id: JobId, job: &Job) -> Parallelism {
         let is_copying = job.phase == Phase::Copying && job.ending.is_none();
         let waiting = if is_copying {
             job.index.waiting.size() as u32

@@ -37,7 +37,7 @@ impl ClusterView {
     }
 
     /// Describes the worker for which the job waits, because no available one can run it.
-    pub fn placement_wait(&self, job: JobId) -> Option<&str> {
+    pub(crate) fn placement_wait(&self, job: JobId) -> Option<&str> {
         self.throttles.placement_waits.get(&job).map(String::as_str)
     }
 

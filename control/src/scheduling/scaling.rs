@@ -100,7 +100,7 @@ pub(crate) struct ScalingEstimator {
 
 impl ScalingEstimator {
     /// Returns the most slots that a job with `running` bulk work units should ask for.
-    pub fn slot_limit(&self, running: u32) -> u32 {
+    pub(crate) fn slot_limit(&self, running: u32) -> u32 {
         if let ScalingVerdict::Saturated { slots, .. } = self.verdict {
             return slots;
         }

@@ -19,7 +19,7 @@ pub(crate) enum Shortage {
 
 impl Shortage {
     /// Returns whether the job waits only for the workers' reports, or for its turn in a group.
-    pub fn is_undecided(&self) -> bool {
+    pub(crate) fn is_undecided(&self) -> bool {
         match self {
             Shortage::WorkerSlot | Shortage::GroupSlots(_) => false,
             Shortage::Server(shortage) => shortage.resource == ScarceResource::Unmeasured,

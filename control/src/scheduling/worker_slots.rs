@@ -63,7 +63,7 @@ pub(super) struct WorkerSlots<'a> {
 }
 
 impl<'a> WorkerSlots<'a> {
-    pub fn count(state: &State, view: &'a ClusterView) -> Self {
+    pub(super) fn count(state: &State, view: &'a ClusterView) -> Self {
         let mut all = WorkerSlots {
             view,
             by_worker: BTreeMap::new(),
@@ -91,12 +91,12 @@ impl<'a> WorkerSlots<'a> {
     }
 
     /// Returns whether the worker is available and may run the job, whatever its load.
-    pub fn accepts(&self, worker: WorkerId, job: JobId) -> bool {
+    pub(super) fn accepts(&self, worker: WorkerId, job: JobId) -> bool {
         self.by_worker.contains_key(&worker) && self.view.may_run(worker, job)
     }
 
     /// Returns the eligible worker with the most free slots.
-    pub fn find_free(
+    pub(crate) fn find_free(
         &self,
         job: JobId,
         is_eligible: impl Fn(WorkerId) -> bool,
@@ -107,7 +107,7 @@ impl<'a> WorkerSlots<'a> {
 
     /// Returns the worker with the most free slots. If there is none and the unit must not wait,
     /// returns the least loaded worker.
-    pub fn find(&self, job: JobId, may_overcommit: bool) -> Option<WorkerId> {
+    pub(super) fn find(&self, job: JobId, may_overcommit: bool) -> Option<WorkerId> {
         let free = self.find_free(job, |_| true);
         if free.is_some() || !may_overcommit {
             return free;
@@ -117,7 +117,7 @@ impl<'a> WorkerSlots<'a> {
 
     /// Returns the worker that would have the fewest streams per slot. It takes no further bulk
     /// work until it has a free slot again.
-    pub fn find_for_stream(&self, job: JobId) -> Option<WorkerId> {
+    pub(crate) fn find_for_stream(&self, job: JobId) -> Option<WorkerId> {
         self.find_minimum(job, |usage| (usage.share(usage.streams + 1), usage.units))
     }
 
@@ -128,7 +128,7 @@ impl<'a> WorkerSlots<'a> {
     }
 
     /// Occupies a slot of an available worker.
-    pub fn occupy(&mut self, worker: WorkerId, is_stream: bool) {
+    pub(crate) fn occupy(&mut self, worker: WorkerId, is_stream: bool) {
         let mut usage = self.by_worker[&worker];
         usage.streams += u32::from(is_stream);
         usage.units += u32::from(!is_stream);
@@ -148,7 +148,7 @@ impl<'a> WorkerSlots<'a> {
 
     /// Returns the lease of a stream whose reassignment would spread the streams more evenly. They
     /// move one at a time, because a moving stream briefly needs its connections twice.
-    pub fn stream_to_move(&self, state: &State) -> Option<Lease> {
+    pub(crate) fn stream_to_move(&self, state: &State) -> Option<Lease> {
         let now = self.view.now;
         let mut best = None;
         for (id, job) in state.active_jobs() {

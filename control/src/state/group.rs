@@ -30,7 +30,7 @@ impl Job {
     }
 
     /// Returns the name by which users switch and complete the job.
-    pub fn command_name(&self) -> &str {
+    pub(crate) fn command_name(&self) -> &str {
         match self.group() {
             Some(group) if self.is_group_member() => &group.name,
             _ => &self.spec.name,
@@ -93,7 +93,7 @@ impl State {
     }
 
     /// Returns the names of all groups, sorted.
-    pub fn group_names(&self) -> Vec<&str> {
+    pub(crate) fn group_names(&self) -> Vec<&str> {
         let members = self.jobs.values().filter(|job| job.is_group_member());
         let names = BTreeSet::from_iter(members.map(Job::command_name)).into_iter();
         names

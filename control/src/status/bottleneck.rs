@@ -22,7 +22,7 @@ pub const NO_FREE_SLOT: &str =
     "no worker has a free slot: start another worker, or restart one with more `--slots`";
 
 /// Describes the sessions that block the job's work units.
-pub fn describe_lock_waits(id: JobId, view: Option<&ClusterView>) -> Option<String> {
+pub(crate) fn describe_lock_waits(id: JobId, view: Option<&ClusterView>) -> Option<String> {
     let workers = view.into_iter().flat_map(|view| view.workers.values());
     let units = workers.flat_map(|worker| &worker.progress);
     let named: BTreeSet<&str> = units
@@ -52,7 +52,11 @@ fn describe_outage(id: JobId, job: &Job, view: &ClusterView) -> Option<String> {
 
 /// Describes the blockers that workers report for the job's work units or, if there are none, a
 /// pending retry.
-pub fn describe_blockers(id: JobId, job: &Job, view: Option<&ClusterView>) -> Option<String> {
+pub(crate) fn describe_blockers(
+    id: JobId,
+    job: &Job,
+    view: Option<&ClusterView>,
+) -> Option<String> {
     if job.phase.is_ended() {
         return None;
     }
@@ -77,7 +81,7 @@ pub fn describe_blockers(id: JobId, job: &Job, view: Option<&ClusterView>) -> Op
 
 /// Describes why the job cannot run, or else what limits its parallelism and the activity on which
 /// workers spend the most time.
-pub fn describe_bottleneck(
+pub(crate) fn describe_bottleneck(
     (id, job): (JobId, &Job),
     follow: Option<&FollowStatus>,
     busy: &WaitTimes,

@@ -30,7 +30,7 @@ pub struct ThrottleStatus {
 
 /// Returns the job's throttling status, or `None` if the job has ended, or has default settings and
 /// is not being throttled.
-pub fn throttle_status(
+pub(crate) fn throttle_status(
     state: &State,
     id: JobId,
     job: &Job,
@@ -67,7 +67,7 @@ pub fn throttle_status(
 
 /// Describes in one sentence why the job is throttled, for how long, and to what percentage of full
 /// speed.
-pub fn describe_throttling(
+pub(crate) fn describe_throttling(
     state: &State,
     job: &Job,
     throttle: Option<&ThrottleStatus>,

@@ -53,7 +53,7 @@ enum Mode {
 
 /// State machine that adapts a job's duty cycle to the job's measured impact on the source.
 #[derive(Clone, Debug, Default)]
-pub struct AutoThrottle {
+pub(super) struct AutoThrottle {
     mode: Mode,
     /// The duty cycle while working, and its minimum, in thousandths.
     duty: u32,
@@ -80,13 +80,13 @@ pub struct AutoThrottle {
 
 impl AutoThrottle {
     /// Sets the minimum duty cycle, in thousandths.
-    pub fn set_floor(&mut self, floor: u32) {
+    pub(crate) fn set_floor(&mut self, floor: u32) {
         self.floor = floor.clamp(1, FULL_DUTY);
         self.duty = self.duty.max(self.floor);
     }
 
     /// Returns the fraction of the time that the job may work, in thousandths.
-    pub fn duty(&self) -> u32 {
+    pub(crate) fn duty(&self) -> u32 {
         match self.mode {
             Mode::Unknown if self.probe_expected => UNPROBED_DUTY.max(self.floor),
             Mode::Unknown | Mode::SourceIdle => FULL_DUTY,
@@ -96,7 +96,7 @@ impl AutoThrottle {
     }
 
     /// Returns true until the first probe has shown whether the source is busy.
-    pub fn is_new(&self) -> bool {
+    pub(super) fn is_new(&self) -> bool {
         self.mode == Mode::Unknown
     }
 
@@ -105,7 +105,7 @@ impl AutoThrottle {
     }
 
     /// Explains why the job is throttled. A baseline measurement alone does not count.
-    pub fn reason(&self) -> Option<String> {
+    pub(super) fn reason(&self) -> Option<String> {
         (self.is_source_busy() && self.duty < FULL_DUTY).then(|| match self.harm {
             Some([with, without]) => format!(
                 "automatic throttling: other sessions on the source run {with}, compared with \
@@ -118,7 +118,7 @@ impl AutoThrottle {
 
     /// Discards the baseline. Called when another worker takes over probing, because its network
     /// latency differs.
-    pub fn reset_baseline(&mut self) {
+    pub(crate) fn reset_baseline(&mut self) {
         self.baseline = None;
         if self.is_source_busy() {
             self.enter(Mode::MeasuringBaseline);
@@ -126,13 +126,18 @@ impl AutoThrottle {
     }
 
     /// Sets whether a worker is probing the source's read latency.
-    pub fn expect(&mut self, expected: bool) {
+    pub(super) fn expect(&mut self, expected: bool) {
         self.probe_expected = expected;
     }
 
     /// Updates the duty cycle from a probe. `own_rate` is the statement rate of workers in other
     /// processes, if any, which the probe counted as application traffic.
-    pub fn record_probe(&mut self, now: Millis, probe: &LatencyProbe, own_rate: Option<u64>) {
+    pub(crate) fn record_probe(
+        &mut self,
+        now: Millis,
+        probe: &LatencyProbe,
+        own_rate: Option<u64>,
+    ) {
         if std::mem::replace(&mut self.last_probe_no, probe.no) == probe.no {
             return;
         }

@@ -94,7 +94,12 @@ pub(crate) struct ConnectionBudgets {
 }
 
 impl ConnectionBudgets {
-    pub fn record_report(&mut self, now: Millis, worker: WorkerId, reports: &[ConnectionReport]) {
+    pub(crate) fn record_report(
+        &mut self,
+        now: Millis,
+        worker: WorkerId,
+        reports: &[ConnectionReport],
+    ) {
         // The counts in a worker's first report to this leader may be old.
         let Some((_, previous)) = self.reports.insert(worker, (now, reports.to_vec())) else {
             return;
@@ -117,7 +122,7 @@ impl ConnectionBudgets {
     }
 
     /// Updates the budgets from the replicated state and the new measurements.
-    pub fn update(
+    pub(crate) fn update(
         &mut self,
         state: &State,
         now: Millis,
@@ -204,7 +209,7 @@ impl ConnectionBudgets {
     }
 
     /// Selects the endpoints to measure, one for each limit, and a worker that may open each.
-    pub fn choose_measurers(
+    pub(crate) fn choose_measurers(
         &mut self,
         state: &State,
         now: Millis,
@@ -246,12 +251,12 @@ impl ConnectionBudgets {
     }
 
     /// Returns the current bookings, against which the caller can admit further jobs.
-    pub fn ledger<'a>(&'a self, state: &'a State) -> ConnectionLedger<'a> {
+    pub(crate) fn ledger<'a>(&'a self, state: &'a State) -> ConnectionLedger<'a> {
         ConnectionLedger::new(state, &self.servers)
     }
 
     /// Returns whether the job has work for which the latency of its source is worth a connection.
-    pub fn needs_latency_probe(&self, id: JobId, job: &Job) -> bool {
+    pub(crate) fn needs_latency_probe(&self, id: JobId, job: &Job) -> bool {
         let source = self.servers.uses.get(&(id, MonitoredSide::Source));
         let budget = self.budgets.get(&(id, MonitoredSide::Source));
         let is_crowded = budget.is_some_and(|budget| budget.sharing.is_crowded);
@@ -259,7 +264,7 @@ impl ConnectionBudgets {
     }
 
     /// Returns the claims of other jobs on each endpoint that has any, by URL.
-    pub fn shared_servers(&self, state: &State) -> BTreeMap<String, ServerSharing> {
+    pub(crate) fn shared_servers(&self, state: &State) -> BTreeMap<String, ServerSharing> {
         let shared = self
             .budgets
             .iter()
@@ -278,7 +283,7 @@ impl ConnectionBudgets {
 
     /// Returns the number of bulk work units that may use the job's source and its target. There is
     /// no budget until a worker has reported its connections.
-    pub fn units(&self, job: JobId) -> [u32; 2] {
+    pub(crate) fn units(&self, job: JobId) -> [u32; 2] {
         MonitoredSide::ALL.map(|side| match self.budgets.get(&(job, side)) {
             Some(budget) if !self.reports.is_empty() => budget.units(),
             _ => u32::MAX,
@@ -286,14 +291,14 @@ impl ConnectionBudgets {
     }
 
     /// Returns the side of the job, if any, that has just refused a connection.
-    pub fn refusing_side(&self, job: JobId, now: Millis) -> Option<MonitoredSide> {
+    pub(crate) fn refusing_side(&self, job: JobId, now: Millis) -> Option<MonitoredSide> {
         MonitoredSide::ALL.into_iter().find(|side| {
             let budget = self.budgets.get(&(job, *side));
             budget.is_some_and(|budget| budget.was_refused(now))
         })
     }
 
-    pub fn directives(&self, state: &State, worker: WorkerId) -> Vec<ConnectionDirective> {
+    pub(crate) fn directives(&self, state: &State, worker: WorkerId) -> Vec<ConnectionDirective> {
         if !self.reports.contains_key(&worker) {
             return Vec::new();
         }

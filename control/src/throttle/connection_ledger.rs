@@ -91,7 +91,7 @@ impl ConnectionShortage {
         }
     }
 
-    pub fn remedy(&self) -> String {
+    pub(crate) fn remedy(&self) -> String {
         let side = self.side;
         if self.resource == ScarceResource::Unmeasured {
             return format!("if this lasts, check that the workers can reach the {side}");
@@ -196,7 +196,7 @@ pub(crate) enum TurnPriority {
 }
 
 impl TurnPriority {
-    pub fn for_job(job: &Job) -> TurnPriority {
+    pub(crate) fn for_job(job: &Job) -> TurnPriority {
         if job.spec.reload.is_some() || job.verified_cdc_job().is_some() {
             TurnPriority::Maintenance
         } else if is_replicating(job) || is_completing(job) || job.spec.reverse.is_some() {
@@ -310,7 +310,11 @@ impl<'a> ConnectionLedger<'a> {
 
     /// Books the reservation and the first turn of a CDC job. If the job does not fit under a limit,
     /// no later CDC job does. `members` are the jobs that are admitted together, including `id`.
-    pub fn reserve(&mut self, id: JobId, members: &[JobId]) -> Result<(), ConnectionShortage> {
+    pub(crate) fn reserve(
+        &mut self,
+        id: JobId,
+        members: &[JobId],
+    ) -> Result<(), ConnectionShortage> {
         let state = self.state;
         let others = members.iter().filter(|it| **it != id && self.is_enforced);
         let others = Vec::from_iter(others.filter_map(|id| Some((*id, state.job(*id)?))));
@@ -403,7 +407,7 @@ impl<'a> ConnectionLedger<'a> {
 
     /// Books a turn, unless the job has one or needs none. A stream and a cleanup need none. Call
     /// this in the order of [`TurnPriority`].
-    pub fn take_turn(&mut self, id: JobId) -> Result<(), ConnectionShortage> {
+    pub(crate) fn take_turn(&mut self, id: JobId) -> Result<(), ConnectionShortage> {
         let state = self.state;
         if let Some((run, member)) = switching_member(state, id).filter(|_| self.is_enforced)
             && (self.switching.contains_key(&run)
@@ -503,7 +507,7 @@ impl<'a> ConnectionLedger<'a> {
 
     /// Takes back the turn of a CDC job that fits but waits for a worker. Its reservation stays
     /// booked, so that later jobs do not pass it.
-    pub fn return_turn(&mut self, id: JobId) {
+    pub(crate) fn return_turn(&mut self, id: JobId) {
         let Some(job) = self.state.job(id).filter(|_| self.turns.remove(&id)) else {
             return;
         };

@@ -9,12 +9,12 @@ use common::base::id::Millis;
 /// Minimum interval between adjustments, so that the metrics can reflect the previous one.
 const STEP_MS: u64 = 500;
 /// The duty cycle of unthrottled work, in thousandths.
-pub const FULL_DUTY: u32 = 1_000;
+pub(crate) const FULL_DUTY: u32 = 1_000;
 /// The duty cycle grows while the load is below this fraction of its limit, in thousandths.
 const INCREASE_THRESHOLD: u64 = 900;
 
 #[derive(Clone, Copy, Debug)]
-pub struct DutyCycle {
+pub(super) struct DutyCycle {
     /// Current duty cycle, stored in millionths so that small steps are not rounded away.
     current: u32,
     floor: u32,
@@ -24,7 +24,7 @@ pub struct DutyCycle {
 impl DutyCycle {
     /// Starts at full speed. The duty cycle never falls below `floor` thousandths, because a load
     /// that persists at that level is not caused by the job.
-    pub fn new(floor: u32) -> DutyCycle {
+    pub(super) fn new(floor: u32) -> DutyCycle {
         DutyCycle {
             current: FULL_DUTY * 1_000,
             floor: floor * 1_000,
@@ -33,21 +33,21 @@ impl DutyCycle {
     }
 
     /// Returns the duty cycle in thousandths.
-    pub fn open(&self) -> u32 {
+    pub(super) fn open(&self) -> u32 {
         self.current / 1_000
     }
 
     /// Lowers the duty cycle to the given number of thousandths, unless it is already lower.
-    pub fn narrow(&mut self, open: u32) {
+    pub(super) fn narrow(&mut self, open: u32) {
         self.current = self.current.min(open * 1_000);
     }
 
-    pub fn is_at_floor(&self) -> bool {
+    pub(crate) fn is_at_floor(&self) -> bool {
         self.current <= self.floor
     }
 
     /// Adjusts the duty cycle, given the highest ratio of any metric to its limit in thousandths.
-    pub fn feel(&mut self, now: Millis, strain: u64) {
+    pub(crate) fn feel(&mut self, now: Millis, strain: u64) {
         if self.adjusted_at.is_some_and(|at| now.since(at) < STEP_MS) {
             return;
         }

@@ -17,7 +17,7 @@ const NOISE_SAMPLES: u64 = 16;
 
 /// How far a difference must exceed the noise to count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NoiseMargin {
+pub(super) enum NoiseMargin {
     /// Detects small effects, but noise alone exceeds it in about one comparison in ten.
     Narrow,
     /// Rarely exceeded by noise, even if it is tested every second.
@@ -26,7 +26,7 @@ pub enum NoiseMargin {
 
 /// Read latency and application throughput measured on the source.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct SourcePerformance {
+pub(super) struct SourcePerformance {
     /// Latency of a probe read, in microseconds.
     pub read_us: u64,
     /// Statements per second from other sessions.
@@ -34,7 +34,7 @@ pub struct SourcePerformance {
 }
 
 impl SourcePerformance {
-    pub fn mean(samples: &[SourcePerformance]) -> SourcePerformance {
+    pub(super) fn mean(samples: &[SourcePerformance]) -> SourcePerformance {
         let count = samples.len().max(1) as u64;
         SourcePerformance {
             read_us: samples.iter().map(|sample| sample.read_us).sum::<u64>() / count,
@@ -43,7 +43,7 @@ impl SourcePerformance {
     }
 
     /// Returns the higher latency and the lower throughput of two measurements.
-    pub fn worse_of(self, other: SourcePerformance) -> SourcePerformance {
+    pub(crate) fn worse_of(self, other: SourcePerformance) -> SourcePerformance {
         SourcePerformance {
             read_us: self.read_us.max(other.read_us),
             others: self.others.min(other.others),
@@ -65,13 +65,13 @@ impl fmt::Display for SourcePerformance {
 /// The mean difference between consecutive samples. Unlike a standard deviation, it is hardly
 /// affected by a lasting change in load.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Noise {
+pub(super) struct Noise {
     mean: SourcePerformance,
     samples: u64,
 }
 
 impl Noise {
-    pub fn record(&mut self, previous: SourcePerformance, next: SourcePerformance) {
+    pub(super) fn record(&mut self, previous: SourcePerformance, next: SourcePerformance) {
         let count = (self.samples + 1).min(NOISE_SAMPLES);
         // A change counts at most as a doubling, so that one stall does not hide later impact.
         let average = |mean: u64, one: u64, other: u64| {
@@ -99,7 +99,7 @@ impl Noise {
 
     /// Returns how much worse `measured` is than `baseline`, in whole multiples of what tolerance
     /// and noise allow. 0 means not notably worse.
-    pub fn degradation(
+    pub(crate) fn degradation(
         &self,
         measured: SourcePerformance,
         baseline: SourcePerformance,

@@ -11,13 +11,13 @@ use common::protocol::observations::WorkerObservations;
 use common::throttle::ThrottleReport;
 
 /// The latest throttle report of each worker, with its arrival time.
-pub type LatestReports = BTreeMap<WorkerId, (Millis, ThrottleReport)>;
+pub(super) type LatestReports = BTreeMap<WorkerId, (Millis, ThrottleReport)>;
 
 /// Statements per second that each worker sends to each database server.
-pub type StatementRates = BTreeMap<WorkerId, BTreeMap<String, u64>>;
+pub(super) type StatementRates = BTreeMap<WorkerId, BTreeMap<String, u64>>;
 
 /// Cluster state and worker reports on which one throttling decision is based.
-pub struct ThrottleInputs<'a> {
+pub(super) struct ThrottleInputs<'a> {
     pub now: Millis,
     pub term: u64,
     pub state: &'a State,
@@ -33,7 +33,7 @@ pub struct ThrottleInputs<'a> {
 
 /// Returns the statements per second that workers outside `process` send to a server under any of
 /// its `names`. Returns `None` if no such worker has a known rate.
-pub fn other_workers_statement_rate<'a>(
+pub(crate) fn other_workers_statement_rate<'a>(
     inputs: &ThrottleInputs<'_>,
     process: u64,
     names: impl Iterator<Item = &'a String> + Clone,
@@ -49,7 +49,7 @@ pub fn other_workers_statement_rate<'a>(
 
 /// Returns true if the statement rate of any worker outside `process` is still unknown. A new
 /// leader needs two reports from each worker.
-pub fn has_unknown_statement_rates(inputs: &ThrottleInputs<'_>, process: u64) -> bool {
+pub(crate) fn has_unknown_statement_rates(inputs: &ThrottleInputs<'_>, process: u64) -> bool {
     let is_local = |worker: &WorkerId| {
         let latest = inputs.said.get(worker);
         latest.is_some_and(|(_, report)| report.process == process)

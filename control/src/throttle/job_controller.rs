@@ -40,7 +40,7 @@ const REPORT_EXPIRY_MS: u64 = 2_000;
 
 /// Throttling state of one job and its reloads.
 #[derive(Clone, Debug)]
-pub struct ThrottleController {
+pub(super) struct ThrottleController {
     readings: LoadReadings,
     bulk: DutyCycle,
     cdc: DutyCycle,
@@ -83,7 +83,7 @@ struct PlanStats {
 }
 
 impl ThrottleController {
-    pub fn new() -> ThrottleController {
+    pub(super) fn new() -> ThrottleController {
         ThrottleController {
             readings: LoadReadings::default(),
             bulk: DutyCycle::new(MIN_BULK_DUTY),
@@ -109,16 +109,16 @@ impl ThrottleController {
         }
     }
 
-    pub fn gate(&self) -> SchedulingLimits {
+    pub(super) fn gate(&self) -> SchedulingLimits {
         self.limits
     }
 
-    pub fn reasons(&self) -> impl Iterator<Item = &ThrottleReason> {
+    pub(super) fn reasons(&self) -> impl Iterator<Item = &ThrottleReason> {
         self.reasons.values()
     }
 
     /// Recomputes the job's limits. `jobs` lists the job first, followed by its reloads.
-    pub fn decide(&mut self, inputs: &ThrottleInputs<'_>, jobs: &[(JobId, &Job)]) {
+    pub(super) fn decide(&mut self, inputs: &ThrottleInputs<'_>, jobs: &[(JobId, &Job)]) {
         let Some((id, job)) = jobs.first() else {
             return;
         };
@@ -353,7 +353,7 @@ impl ThrottleController {
     }
 
     /// Returns whether the job could use a higher rate limit.
-    pub fn wants_rate(&self, now: Millis) -> bool {
+    pub(crate) fn wants_rate(&self, now: Millis) -> bool {
         self.bulk_units > 0 || self.is_rate_limited(now)
     }
 
@@ -423,7 +423,7 @@ impl ThrottleController {
     }
 
     /// Returns the limits that `worker` must apply to `job`, or `None` if it may run at full speed.
-    pub fn pace(&self, job: JobId, worker: WorkerId) -> Option<WorkerAllowance> {
+    pub(super) fn pace(&self, job: JobId, worker: WorkerId) -> Option<WorkerAllowance> {
         let part = self.shares.of((job, worker));
         if part.is_none() && self.limits.is_free() {
             return None;
@@ -445,7 +445,12 @@ impl ThrottleController {
 
     /// Returns the metrics and checks that `worker` must poll, if it is the job's monitoring
     /// worker.
-    pub fn watch(&self, id: JobId, job: &Job, worker: WorkerId) -> Option<MonitorAssignment> {
+    pub(super) fn watch(
+        &self,
+        id: JobId,
+        job: &Job,
+        worker: WorkerId,
+    ) -> Option<MonitorAssignment> {
         let settings = &job.spec.throttle;
         let subjects = settings.subjects();
         // Do not probe before planning: the job's own catalog queries would outnumber those of

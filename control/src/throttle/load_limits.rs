@@ -32,11 +32,11 @@ struct LoadReading {
 
 /// The latest readings of all metrics and checks of a job.
 #[derive(Clone, Debug, Default)]
-pub struct LoadReadings(BTreeMap<ThrottleCheck, LoadReading>);
+pub(super) struct LoadReadings(BTreeMap<ThrottleCheck, LoadReading>);
 
 /// The result of comparing a job's load readings with its limits.
 #[derive(Clone, Debug, Default)]
-pub struct LoadAssessment {
+pub(super) struct LoadAssessment {
     /// The highest ratio of any metric to its limit, in thousandths.
     pub strain: u64,
     /// Kind and description of the metric with the highest ratio to its limit.
@@ -52,7 +52,12 @@ pub struct LoadAssessment {
 impl LoadReadings {
     /// Restores readings from the throttle reasons that the previous leader recorded in the Raft
     /// log.
-    pub fn go_on(&mut self, now: Millis, settings: &ThrottleSettings, known: &ThrottleRecord) {
+    pub(crate) fn go_on(
+        &mut self,
+        now: Millis,
+        settings: &ThrottleSettings,
+        known: &ThrottleRecord,
+    ) {
         for subject in settings.subjects() {
             let found = { known.reasons.iter() }.find_map(|reason| {
                 let result = recorded_answer(reason, &subject)?;
@@ -72,7 +77,7 @@ impl LoadReadings {
         }
     }
 
-    pub fn hear(&mut self, now: Millis, answers: &[(ThrottleCheck, PollResult)]) {
+    pub(super) fn hear(&mut self, now: Millis, answers: &[(ThrottleCheck, PollResult)]) {
         for (subject, answer) in answers {
             let reading = self.0.entry(subject.clone()).or_insert(LoadReading {
                 result: None,
@@ -93,7 +98,7 @@ impl LoadReadings {
 
     /// Compares the readings with the limits in `settings`, and discards readings that are no
     /// longer configured.
-    pub fn press(&mut self, now: Millis, settings: &ThrottleSettings) -> LoadAssessment {
+    pub(crate) fn press(&mut self, now: Millis, settings: &ThrottleSettings) -> LoadAssessment {
         let subjects = settings.subjects();
         self.0.retain(|subject, _| subjects.contains(subject));
         let mut pressure = LoadAssessment::default();

@@ -12,7 +12,7 @@ mod impact_detection;
 mod inputs;
 mod job_controller;
 mod load_limits;
-pub mod rate_shares;
+pub(crate) mod rate_shares;
 pub(crate) mod server_limits;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -14,7 +14,7 @@ use common::throttle::{FULL_SHARE, HeldShare, SHARE_VALIDITY_MS};
 const SHARE_RECLAIM_MS: u64 = SHARE_VALIDITY_MS + SHARE_VALIDITY_MS / 10;
 
 /// The job and worker to which a rate share is granted.
-pub type ShareHolder = (JobId, WorkerId);
+pub(crate) type ShareHolder = (JobId, WorkerId);
 
 /// The rate share granted to one worker for one job.
 #[derive(Clone, Copy, Debug)]
@@ -30,14 +30,20 @@ struct ShareGrant {
 
 /// The allocation of one rate limit to workers.
 #[derive(Clone, Debug, Default)]
-pub struct RateShares {
+pub(crate) struct RateShares {
     grants: BTreeMap<ShareHolder, ShareGrant>,
     last_seq: u64,
 }
 
 impl RateShares {
     /// Records the share that a worker reports using, if any. `term` is the current leader's term.
-    pub fn hear(&mut self, holder: ShareHolder, at: Millis, held: Option<&HeldShare>, term: u64) {
+    pub(crate) fn hear(
+        &mut self,
+        holder: ShareHolder,
+        at: Millis,
+        held: Option<&HeldShare>,
+        term: u64,
+    ) {
         let Some(held) = held else {
             if let Some(grant) = self.grants.get_mut(&holder) {
                 grant.reported_at = at.max(grant.reported_at);
@@ -61,7 +67,12 @@ impl RateShares {
 
     /// Divides the rate limit in proportion to `weights`. If `unknown` is true, workers may hold
     /// unreported shares, so no share is increased.
-    pub fn deal(&mut self, now: Millis, weights: &BTreeMap<ShareHolder, u32>, unknown: bool) {
+    pub(crate) fn deal(
+        &mut self,
+        now: Millis,
+        weights: &BTreeMap<ShareHolder, u32>,
+        unknown: bool,
+    ) {
         let expired = |grant: &ShareGrant| now.since(grant.reported_at) >= SHARE_RECLAIM_MS;
         self.grants.retain(|holder, grant| {
             !expired(grant) && (weights.contains_key(holder) || grant.max_in_use > 0)
@@ -111,14 +122,14 @@ impl RateShares {
     }
 
     /// Returns the sequence number and size of the latest share granted to a worker.
-    pub fn of(&self, holder: ShareHolder) -> Option<(u64, u32)> {
+    pub(crate) fn of(&self, holder: ShareHolder) -> Option<(u64, u32)> {
         self.grants
             .get(&holder)
             .map(|grant| (grant.seq, grant.granted))
     }
 
     /// Removes all shares. Called when the job has no rate limit.
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.grants.clear();
     }
 }

@@ -16,19 +16,19 @@ use common::throttle::MonitoredSide;
 use common::throttle::{ThrottleClass, throttle_class};
 
 /// Time within which a job opens its connections after an assignment, and closes idle ones.
-pub const SETTLE_MS: u64 = 2_000;
+pub(crate) const SETTLE_MS: u64 = 2_000;
 /// Maximum time for which the measurement of one job delays the admission of others.
 const MEASUREMENT_WAIT_MS: u64 = 10_000;
 /// Age at which a measurement is discarded. It exceeds the longest interval between measurements.
 const CAPACITY_EXPIRY_MS: u64 = 15_000;
 
-pub type JobSide = (JobId, MonitoredSide);
+pub(crate) type JobSide = (JobId, MonitoredSide);
 /// The identifier of a server, and one of its limits.
-pub type LimitKey = (String, LimitScope);
+pub(crate) type LimitKey = (String, LimitScope);
 
 /// The result of the last attempt to measure an endpoint.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Measurement {
+pub(crate) enum Measurement {
     #[default]
     Pending,
     Failed,
@@ -39,7 +39,7 @@ pub enum Measurement {
 
 /// The use of a server by one side of a job.
 #[derive(Clone, Debug, Default)]
-pub struct ServerUse {
+pub(crate) struct ServerUse {
     url: String,
     pub measurement: Measurement,
     /// The limits that may apply, starting with that of the whole server.
@@ -59,12 +59,12 @@ pub struct ServerUse {
 }
 
 impl ServerUse {
-    pub fn is_working(&self) -> bool {
+    pub(crate) fn is_working(&self) -> bool {
         self.worked_at.is_some()
     }
 
     /// Records whether a worker is asked to measure the endpoint.
-    pub fn set_asked(&mut self, is_asked: bool, now: Millis) {
+    pub(crate) fn set_asked(&mut self, is_asked: bool, now: Millis) {
         let is_pending = is_asked && self.measurement == Measurement::Pending;
         self.asked_since = is_pending.then_some(self.asked_since.unwrap_or(now));
         self.is_being_measured = self
@@ -73,7 +73,7 @@ impl ServerUse {
     }
 
     /// Returns the limits that measuring this endpoint would refresh.
-    pub fn measured_limits(&self) -> impl Iterator<Item = &LimitKey> {
+    pub(crate) fn measured_limits(&self) -> impl Iterator<Item = &LimitKey> {
         self.limits.iter().filter(|(_, scope)| {
             matches!(&self.measurement, Measurement::Measured(scopes) if scopes.contains(scope))
         })
@@ -127,7 +127,7 @@ impl ServerUse {
 
 /// The last measurement of one limit.
 #[derive(Clone, Copy, Debug)]
-pub struct Capacity {
+pub(crate) struct Capacity {
     /// The part of the limit that the cluster's jobs can share.
     pub total: i64,
     /// The smaller of the last two totals, because new work units may not have connected yet.
@@ -138,7 +138,7 @@ pub struct Capacity {
 
 /// The servers of all jobs that are active or hold a reservation.
 #[derive(Clone, Debug, Default)]
-pub struct ServerLimits {
+pub(crate) struct ServerLimits {
     pub uses: BTreeMap<JobSide, ServerUse>,
     pub capacities: BTreeMap<LimitKey, Capacity>,
     /// The server that last answered at each address.
@@ -146,7 +146,7 @@ pub struct ServerLimits {
 }
 
 impl ServerLimits {
-    pub fn update(&mut self, state: &State, now: Millis) {
+    pub(crate) fn update(&mut self, state: &State, now: Millis) {
         let mut previous = std::mem::take(&mut self.uses);
         for (id, job) in counted_jobs(state) {
             for side in server_sides(job) {
@@ -170,7 +170,12 @@ impl ServerLimits {
     }
 
     /// Records the measurement of an endpoint, and returns the limits that it refreshed.
-    pub fn record(&mut self, now: Millis, key: JobSide, found: &ServerCapacity) -> Vec<LimitKey> {
+    pub(crate) fn record(
+        &mut self,
+        now: Millis,
+        key: JobSide,
+        found: &ServerCapacity,
+    ) -> Vec<LimitKey> {
         let Some(used) = self.uses.get_mut(&key) else {
             return Vec::new();
         };
@@ -228,14 +233,14 @@ fn counted_jobs(state: &State) -> impl Iterator<Item = (JobId, &Job)> {
 }
 
 /// Returns whether several migrations use servers. Only a measurement shows whether those differ.
-pub fn has_several_migrations(state: &State) -> bool {
+pub(crate) fn has_several_migrations(state: &State) -> bool {
     counted_jobs(state)
         .filter(|(_, job)| job.parent().is_none() && server_sides(job).next().is_some())
         .nth(1)
         .is_some()
 }
 
-pub fn endpoint_of(job: &Job, side: MonitoredSide) -> &Endpoint {
+pub(crate) fn endpoint_of(job: &Job, side: MonitoredSide) -> &Endpoint {
     match side {
         MonitoredSide::Source => &job.spec.source,
         MonitoredSide::Target => &job.spec.target,
@@ -243,7 +248,7 @@ pub fn endpoint_of(job: &Job, side: MonitoredSide) -> &Endpoint {
 }
 
 /// Returns the sides of a job that are neither files nor archives.
-pub fn server_sides(job: &Job) -> impl Iterator<Item = MonitoredSide> {
+pub(crate) fn server_sides(job: &Job) -> impl Iterator<Item = MonitoredSide> {
     MonitoredSide::ALL.into_iter().filter(move |side| {
         let endpoint = endpoint_of(job, *side);
         !endpoint.is_archive() && endpoint.engine().is_some_and(|it| !it.facts().is_file)
@@ -251,18 +256,18 @@ pub fn server_sides(job: &Job) -> impl Iterator<Item = MonitoredSide> {
 }
 
 /// Returns whether the job is in a phase in which it usually runs a stream at most.
-pub fn is_replicating(job: &Job) -> bool {
+pub(crate) fn is_replicating(job: &Job) -> bool {
     matches!(job.phase, Phase::Following | Phase::CutOver)
 }
 
 /// Returns whether the job has checks, a copy or a verification to run.
-pub fn wants_to_work(job: &Job) -> bool {
+pub(crate) fn wants_to_work(job: &Job) -> bool {
     job.intent == Intent::Run && !job.phase.is_ended() && !is_replicating(job)
 }
 
 /// Returns whether the job runs anything but its continuous stream and the tasks that only keep its
 /// change log or snapshot.
-pub fn runs_work(job: &Job) -> bool {
+pub(crate) fn runs_work(job: &Job) -> bool {
     let is_work = |kind: &TaskKind| match kind {
         TaskKind::RetainLog(_) => false,
         TaskKind::Follow { .. } => !is_replicating(job),
@@ -276,7 +281,7 @@ pub fn runs_work(job: &Job) -> bool {
 }
 
 /// Returns the number of running bulk work units that use one side of the job.
-pub fn running_bulk_units(job: &Job, side: MonitoredSide) -> u32 {
+pub(crate) fn running_bulk_units(job: &Job, side: MonitoredSide) -> u32 {
     let kinds = job.leased_tasks().map(|(_, task)| &task.kind);
     let bulk = kinds.filter(|kind| throttle_class(kind) == ThrottleClass::AsWork);
     let tasks = bulk.map(|kind| match side {

@@ -45,7 +45,7 @@ pub(crate) struct AdminService {
 }
 
 impl AdminService {
-    pub fn new(shared: CoordinatorContext) -> AdminService {
+    pub(crate) fn new(shared: CoordinatorContext) -> AdminService {
         AdminService {
             router: LeaderRouter::new(shared.clone()),
             shared,

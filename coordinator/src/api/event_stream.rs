@@ -36,7 +36,7 @@ pub(crate) struct EventReader {
 }
 
 impl EventReader {
-    pub fn new(
+    pub(super) fn new(
         shared: CoordinatorContext,
         after: u64,
         history: History,
@@ -52,7 +52,7 @@ impl EventReader {
         }
     }
 
-    pub fn into_stream(self) -> impl Stream<Item = Result<v1::JsonReply, Status>> + Send {
+    pub(crate) fn into_stream(self) -> impl Stream<Item = Result<v1::JsonReply, Status>> + Send {
         stream::unfold(self, |mut reader| async move {
             let json = reader.next().await?;
             Some((Ok(v1::JsonReply { json }), reader))

@@ -58,7 +58,7 @@ pub(crate) struct LeaderRouter {
 }
 
 impl LeaderRouter {
-    pub fn new(shared: CoordinatorContext) -> LeaderRouter {
+    pub(super) fn new(shared: CoordinatorContext) -> LeaderRouter {
         LeaderRouter {
             shared,
             leader: Arc::default(),
@@ -68,7 +68,7 @@ impl LeaderRouter {
     /// Handles `request` with `local` if this coordinator is the leader, and otherwise forwards it
     /// with `forward`. Retries after a leader change, which is safe because all requests are
     /// idempotent.
-    pub async fn dispatch<Q, A, Here, There>(
+    pub(crate) async fn dispatch<Q, A, Here, There>(
         &self,
         request: Request<Q>,
         local: impl Fn(Q) -> Here,
@@ -117,7 +117,7 @@ impl LeaderRouter {
     }
 
     /// Like [`LeaderRouter::dispatch`], but the leader first records the call in the audit log.
-    pub async fn dispatch_audited<Q, A, Here, There>(
+    pub(crate) async fn dispatch_audited<Q, A, Here, There>(
         &self,
         method: &str,
         request: Request<Q>,

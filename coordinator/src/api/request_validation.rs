@@ -16,13 +16,13 @@ const SPEC_BYTES_MAX: usize = 8 << 20;
 /// must fit in one message.
 pub(super) const REPAIR_SPEC_BYTES_MAX: usize = 30 << 20;
 /// Maximum length of a coordinator's name or address.
-pub const PEER_TEXT_BYTES_MAX: usize = 512;
+pub(crate) const PEER_TEXT_BYTES_MAX: usize = 512;
 /// Maximum length of an error message. Errors are sent in HTTP/2 headers, and clients drop a
 /// response with more than 16 KiB of headers.
 const MESSAGE_BYTES_MAX: usize = 1_500;
 
 /// Decodes the job in the request field `field` without validating its options.
-pub fn decode_spec(field: &'static str, json: &[u8]) -> Result<Box<JobSpec>, Status> {
+pub(crate) fn decode_spec(field: &'static str, json: &[u8]) -> Result<Box<JobSpec>, Status> {
     check_size(json.len(), REPAIR_SPEC_BYTES_MAX)?;
     let spec: Box<JobSpec> = proto::from_json(field, json)
         .map_err(|error| invalid_request(Code::JobFile, error.to_string()))?;
@@ -33,7 +33,7 @@ pub fn decode_spec(field: &'static str, json: &[u8]) -> Result<Box<JobSpec>, Sta
 }
 
 /// Decodes and validates a job that is submitted or amended.
-pub fn admit_spec(json: &[u8]) -> Result<Box<JobSpec>, Status> {
+pub(crate) fn admit_spec(json: &[u8]) -> Result<Box<JobSpec>, Status> {
     let spec = decode_spec("spec", json)?;
     let problems = spec.problems();
     if !problems.is_empty() {
@@ -75,7 +75,7 @@ fn admit_inputs(spec: &JobSpec) -> Result<(), Status> {
 
 /// Validates what only a submission can set. A new migration has had no source failover, whereas a
 /// verification or repair inherits the count from the job whose positions it reads.
-pub fn admit_submission(spec: &JobSpec) -> Result<(), Status> {
+pub(crate) fn admit_submission(spec: &JobSpec) -> Result<(), Status> {
     admit_inputs(spec)?;
     if spec.source_failovers == 0 || !spec.purpose.is_migration() {
         return Ok(());
@@ -85,7 +85,7 @@ pub fn admit_submission(spec: &JobSpec) -> Result<(), Status> {
 }
 
 /// Validates the patterns of a reload of the job `spec`.
-pub fn admit_reload(spec: JobSpec, tables: &[String]) -> Result<(), Status> {
+pub(crate) fn admit_reload(spec: JobSpec, tables: &[String]) -> Result<(), Status> {
     if tables.is_empty() {
         return Err(invalid_request(
             Code::Usage,
@@ -122,7 +122,7 @@ pub(super) fn check_size(bytes: usize, bytes_max: usize) -> Result<(), Status> {
 }
 
 /// Returns the gRPC error for an invalid request, truncating a long message.
-pub fn invalid_request(code: Code, mut what: String) -> Status {
+pub(crate) fn invalid_request(code: Code, mut what: String) -> Status {
     if what.len() > MESSAGE_BYTES_MAX {
         what.truncate(what.floor_char_boundary(MESSAGE_BYTES_MAX));
         what.push('…');

@@ -8,7 +8,7 @@ use std::net::SocketAddrV4;
 /// Returns the uid that owns the socket `own` of an established connection, or `None` if there is
 /// no such connection or the lookup fails.
 #[cfg(target_os = "linux")]
-pub fn socket_uid(own: SocketAddrV4, other: SocketAddrV4) -> Option<u32> {
+pub(crate) fn socket_uid(own: SocketAddrV4, other: SocketAddrV4) -> Option<u32> {
     use rustix::net::{
         AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink, recv, send,
         socket_with,
@@ -61,6 +61,6 @@ pub fn socket_uid(own: SocketAddrV4, other: SocketAddrV4) -> Option<u32> {
 
 /// Returns `None`, because sock_diag exists only on Linux.
 #[cfg(not(target_os = "linux"))]
-pub fn socket_uid(_: SocketAddrV4, _: SocketAddrV4) -> Option<u32> {
+pub(crate) fn socket_uid(_: SocketAddrV4, _: SocketAddrV4) -> Option<u32> {
     None
 }

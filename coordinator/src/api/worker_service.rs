@@ -41,7 +41,10 @@ pub(crate) struct WorkerService {
 }
 
 impl WorkerService {
-    pub fn new(shared: CoordinatorContext, inbox: mpsc::Sender<SessionEvent>) -> WorkerService {
+    pub(crate) fn new(
+        shared: CoordinatorContext,
+        inbox: mpsc::Sender<SessionEvent>,
+    ) -> WorkerService {
         WorkerService {
             shared,
             inbox,

@@ -32,7 +32,7 @@ const CONFIRMATION: &str = "yes";
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(tag = "action", rename_all = "snake_case", deny_unknown_fields)]
-pub enum JobAction {
+pub(super) enum JobAction {
     Pause {},
     Resume {},
     /// Sets the rate limits. An empty limit is removed, and a missing one is kept.
@@ -82,13 +82,13 @@ pub enum JobAction {
 
 #[derive(Clone, Copy, Debug, Deserialize)]
 #[serde(tag = "action", rename_all = "snake_case")]
-pub enum WorkerAction {
+pub(super) enum WorkerAction {
     Drain,
     Undrain,
 }
 
 impl WorkerAction {
-    pub fn command(self, address: &str, worker: &str) -> String {
+    pub(super) fn command(self, address: &str, worker: &str) -> String {
         let verb = match self {
             WorkerAction::Drain => "drain",
             WorkerAction::Undrain => "undrain",
@@ -100,7 +100,7 @@ impl WorkerAction {
 
 impl JobAction {
     /// Returns the command that has the same effect.
-    pub fn command(&self, commands: Commands) -> String {
+    pub(super) fn command(&self, commands: Commands) -> String {
         let of_table = |verb: &str, table: &str| {
             format!(
                 "{} -t {}",

@@ -34,7 +34,7 @@ type Shared = State<Arc<Dashboard>>;
 type Parameters<T> = Result<UrlQuery<T>, QueryRejection>;
 type Reply = Result<Response, ApiError>;
 
-pub fn router() -> Router<Arc<Dashboard>> {
+pub(super) fn router() -> Router<Arc<Dashboard>> {
     Router::new()
         .route("/api/v1/jobs", get(list_jobs))
         .route("/api/v1/jobs/{job}", get(show_job))
@@ -51,7 +51,7 @@ pub fn router() -> Router<Arc<Dashboard>> {
 }
 
 /// An error in the JSON form of `-o json`.
-pub struct ApiError(pub Failure);
+pub(super) struct ApiError(pub Failure);
 
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
@@ -89,7 +89,7 @@ impl From<JsonRejection> for ApiError {
     }
 }
 
-pub fn prefers_html(headers: &HeaderMap) -> bool {
+pub(crate) fn prefers_html(headers: &HeaderMap) -> bool {
     { headers.get(header::ACCEPT) }.is_some_and(|types| types.as_bytes().starts_with(b"text/html"))
 }
 

@@ -16,7 +16,7 @@ const LAG_WARNING_MS: u64 = 60_000;
 /// From worst to best.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Health {
+pub(super) enum Health {
     Failed,
     Stalled,
     Warning,
@@ -28,7 +28,7 @@ pub enum Health {
 }
 
 #[derive(Clone, Debug, Serialize)]
-pub struct Assessment {
+pub(super) struct Assessment {
     pub health: Health,
     /// The situation in one sentence.
     pub summary: String,
@@ -39,14 +39,14 @@ pub struct Assessment {
 
 /// Writes the `sterna` commands for one job.
 #[derive(Clone, Copy)]
-pub struct Commands<'a> {
+pub(super) struct Commands<'a> {
     /// The gRPC address of a coordinator.
     pub address: &'a str,
     pub job: &'a str,
 }
 
 impl Commands<'_> {
-    pub fn of(&self, verb: &str) -> String {
+    pub(super) fn of(&self, verb: &str) -> String {
         let (address, job) = (shell_word(self.address), shell_word(self.job));
         format!("sterna -C {address} {verb} -j {job}")
     }
@@ -71,7 +71,7 @@ impl Assessment {
 }
 
 /// Assesses a job. `has_eta` tells whether its current stage is measurably nearing its end.
-pub fn assess(job: &JobSummary, has_eta: bool, commands: Commands) -> Assessment {
+pub(super) fn assess(job: &JobSummary, has_eta: bool, commands: Commands) -> Assessment {
     let cutover = job.status.cutover.as_deref();
     let cutover = cutover.filter(|it| !it.step.is_over() && !it.dry_run);
     let group = Commands {
@@ -94,7 +94,7 @@ pub fn assess(job: &JobSummary, has_eta: bool, commands: Commands) -> Assessment
 }
 
 /// Returns false if the job's state was restored from a snapshot that the databases have outrun.
-pub fn can_resume(status: &JobStatus) -> bool {
+pub(crate) fn can_resume(status: &JobStatus) -> bool {
     status
         .failure
         .iter()

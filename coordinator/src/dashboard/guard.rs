@@ -29,20 +29,20 @@ const RESPONSE_HEADERS: [(HeaderName, &str); 4] = [
 ];
 
 /// What a request without TLS must present.
-pub struct PlaintextAccess {
+pub(super) struct PlaintextAccess {
     pub token_hash: Option<String>,
     /// Accepted host names, besides `localhost` and IP addresses.
     pub hosts: Vec<String>,
 }
 
-pub async fn add_headers(mut response: Response) -> Response {
+pub(crate) async fn add_headers(mut response: Response) -> Response {
     let headers = RESPONSE_HEADERS.map(|(name, value)| (name, HeaderValue::from_static(value)));
     response.headers_mut().extend(headers);
     response
 }
 
 /// Admits a request for data. Afterwards its [`Caller`] has a role.
-pub async fn admit(
+pub(crate) async fn admit(
     State(access): State<Arc<PlaintextAccess>>,
     mut request: Request,
     next: Next,

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::queries::{JobSummary, Sample, Samples};
 
-pub const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
+pub(crate) const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 /// 15 minutes of samples.
 const RECENT_POINTS_MAX: usize = 450;
 const SAMPLES_PER_DAY_POINT: usize = 60;
@@ -26,7 +26,7 @@ const TREND_POINTS: usize = 15;
 
 /// The period that a chart covers.
 #[derive(Clone, Copy, Debug, Default, Deserialize)]
-pub enum Range {
+pub(super) enum Range {
     #[default]
     #[serde(rename = "15m")]
     Recent,
@@ -36,7 +36,7 @@ pub enum Range {
 
 /// The measurements at one time. `None` is unknown or does not apply.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
-pub struct Point {
+pub(super) struct Point {
     pub at_ms: Millis,
     pub rows_per_second: Option<f64>,
     pub changes_per_second: Option<f64>,
@@ -45,14 +45,14 @@ pub struct Point {
 
 /// What the recent samples predict.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
-pub struct Forecast {
+pub(super) struct Forecast {
     pub rows_per_second: Option<f64>,
     /// The shortest and longest time until the copy, index build, comparison or catch-up ends.
     pub eta_ms: Option<(u64, u64)>,
 }
 
 #[derive(Debug, Default)]
-pub struct History {
+pub(super) struct History {
     jobs: BTreeMap<JobId, JobHistory>,
     /// The jobs of the latest sample.
     active: Vec<JobId>,
@@ -70,7 +70,7 @@ struct JobHistory {
 }
 
 impl History {
-    pub fn record(&mut self, samples: &Samples) {
+    pub(super) fn record(&mut self, samples: &Samples) {
         self.active = samples.jobs.iter().map(|sample| sample.id).collect();
         for sample in &samples.jobs {
             let job = self.jobs.entry(sample.id).or_default();
@@ -83,7 +83,7 @@ impl History {
     }
 
     /// Records that the leader could not be sampled.
-    pub fn record_gap(&mut self) {
+    pub(crate) fn record_gap(&mut self) {
         let jobs = self.jobs.iter_mut();
         for (_, job) in jobs.filter(|(id, _)| self.active.contains(id)) {
             let last = job.recent.back().map_or(Millis(0), |point| point.at_ms);
@@ -94,7 +94,7 @@ impl History {
         }
     }
 
-    pub fn points(&self, id: JobId, range: Range) -> Vec<Point> {
+    pub(super) fn points(&self, id: JobId, range: Range) -> Vec<Point> {
         let Some(job) = self.jobs.get(&id) else {
             return Vec::new();
         };
@@ -105,7 +105,7 @@ impl History {
     }
 
     /// Returns the total rates and the highest lag of the members of a group.
-    pub fn group_points(&self, members: &[JobId], range: Range) -> Vec<Point> {
+    pub(crate) fn group_points(&self, members: &[JobId], range: Range) -> Vec<Point> {
         let add = |a: Option<f64>, b: Option<f64>| a.into_iter().chain(b).reduce(|a, b| a + b);
         let mut points = Vec::from_iter(members.iter().flat_map(|id| self.points(*id, range)));
         points.sort_by_key(|point| point.at_ms);
@@ -120,7 +120,7 @@ impl History {
         points
     }
 
-    pub fn forecast(&self, summary: &JobSummary) -> Forecast {
+    pub(crate) fn forecast(&self, summary: &JobSummary) -> Forecast {
         let JobSummary {
             status, progress, ..
         } = summary;

@@ -48,7 +48,7 @@ pub(crate) struct Dashboard {
 
 impl Dashboard {
     /// Starts sampling the leader. `addresses` are the advertised gRPC address and the HTTP address.
-    pub fn start(
+    pub(crate) fn start(
         shared: &CoordinatorContext,
         access: &AccessConfig,
         addresses: [&str; 2],
@@ -72,7 +72,7 @@ impl Dashboard {
     }
 
     /// Returns the pages and the API. The routes of `private` get the same protection as the API.
-    pub fn router(self: Arc<Self>, private: Router) -> Router {
+    pub(crate) fn router(self: Arc<Self>, private: Router) -> Router {
         let guard = from_fn_with_state(Arc::clone(&self.plaintext), guard::admit);
         let data = api::router().with_state(self).merge(private);
         let routes = data.route_layer(guard).merge(pages::router());

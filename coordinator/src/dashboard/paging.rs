@@ -9,7 +9,7 @@ const PAGE_ROWS_MAX: usize = 1_000;
 /// Selects a page of a list.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct PageFilter {
+pub(crate) struct PageFilter {
     /// Text that a row must contain, in any case.
     pub search: String,
     pub offset: usize,
@@ -18,26 +18,30 @@ pub struct PageFilter {
 
 /// The position of a page in its list.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct Paging {
+pub(crate) struct Paging {
     pub total: usize,
     pub matching: usize,
     pub offset: usize,
     pub limit: usize,
 }
 
-pub fn page_rows(limit: Option<usize>) -> usize {
+pub(crate) fn page_rows(limit: Option<usize>) -> usize {
     limit.unwrap_or(PAGE_ROWS).clamp(1, PAGE_ROWS_MAX)
 }
 
 /// Returns whether the text contains `search` in any case. An empty search computes no text.
-pub fn matches_search(search: &str, text: impl FnOnce() -> String) -> bool {
+pub(crate) fn matches_search(search: &str, text: impl FnOnce() -> String) -> bool {
     let search = search.trim();
     search.is_empty() || text().to_lowercase().contains(&search.to_lowercase())
 }
 
 impl PageFilter {
     /// Returns the requested page of the `rows` whose `text` matches the search.
-    pub fn select<T>(&self, mut rows: Vec<T>, text: impl Fn(&T) -> String) -> (Paging, Vec<T>) {
+    pub(crate) fn select<T>(
+        &self,
+        mut rows: Vec<T>,
+        text: impl Fn(&T) -> String,
+    ) -> (Paging, Vec<T>) {
         let (total, offset, limit) = (rows.len(), self.offset, page_rows(self.limit));
         rows.retain(|row| matches_search(&self.search, || text(row)));
         let paging = Paging {

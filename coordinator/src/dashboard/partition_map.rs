@@ -11,7 +11,7 @@ const CELLS_MAX: usize = 600;
 /// The state of a partition. A cell shows the first of these that one of its partitions has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum PartitionState {
+pub(super) enum PartitionState {
     /// Waits for another attempt after a failure.
     Retrying,
     /// Prepared on the target, or being committed.
@@ -22,7 +22,7 @@ pub enum PartitionState {
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct PartitionMap {
+pub(super) struct PartitionMap {
     pub partitions_per_cell: usize,
     /// Number of partitions in each state.
     pub states: BTreeMap<PartitionState, usize>,
@@ -33,14 +33,14 @@ pub struct PartitionMap {
 
 /// Consecutive partitions, represented by the one whose state comes first.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Cell {
+pub(super) struct Cell {
     pub partition: PartitionNo,
     pub state: PartitionState,
     pub table: Option<String>,
     pub worker: Option<String>,
 }
 
-pub fn partition_map(state: &State, job: &Job) -> PartitionMap {
+pub(crate) fn partition_map(state: &State, job: &Job) -> PartitionMap {
     let partitions_per_cell = job.partitions().len().div_ceil(CELLS_MAX).max(1);
     let mut map = PartitionMap {
         partitions_per_cell,

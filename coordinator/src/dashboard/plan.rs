@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::paging::{PageFilter, Paging};
 
 #[derive(Debug, Serialize, Deserialize)]
-pub struct ColumnPage {
+pub(super) struct ColumnPage {
     #[serde(flatten)]
     pub paging: Paging,
     /// The number of columns with each verdict, in all pages.
@@ -21,7 +21,7 @@ pub struct ColumnPage {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub struct ColumnMapping {
+pub(super) struct ColumnMapping {
     /// The table and column on the source.
     pub source: String,
     pub target: String,
@@ -33,7 +33,7 @@ pub struct ColumnMapping {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub struct InventoryPage {
+pub(super) struct InventoryPage {
     #[serde(flatten)]
     pub paging: Paging,
     /// Without a plan, the inventory is unknown.
@@ -45,7 +45,7 @@ pub struct InventoryPage {
 }
 
 /// `job` is `None` if only its summary is retained.
-pub fn column_page(job: Option<&Job>, filter: &PageFilter) -> ColumnPage {
+pub(crate) fn column_page(job: Option<&Job>, filter: &PageFilter) -> ColumnPage {
     let plan = job.and_then(|job| job.plan.as_ref());
     let (mut all, mut verdicts) = (Vec::new(), BTreeMap::<Fidelity, u64>::new());
     for table in plan.into_iter().flat_map(|plan| &plan.tables) {
@@ -79,7 +79,7 @@ pub fn column_page(job: Option<&Job>, filter: &PageFilter) -> ColumnPage {
     }
 }
 
-pub fn inventory_page(job: Option<&Job>, filter: &PageFilter) -> InventoryPage {
+pub(crate) fn inventory_page(job: Option<&Job>, filter: &PageFilter) -> InventoryPage {
     let mut inventory = job.map(Job::inventory).unwrap_or_default();
     inventory
         .items

@@ -35,7 +35,7 @@ const NOTES_MAX: usize = 20;
 
 /// A request for the leader's data.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum Query {
+pub(crate) enum Query {
     Samples,
     PolicyErrors,
     Jobs,
@@ -48,7 +48,7 @@ pub enum Query {
 }
 
 /// Answers a query as JSON. Only the leader's answer is current.
-pub fn answer(shared: &CoordinatorContext, query: &Query) -> Result<Vec<u8>, Status> {
+pub(crate) fn answer(shared: &CoordinatorContext, query: &Query) -> Result<Vec<u8>, Status> {
     shared.consensus.with_state(|state| {
         shared.with_view(|view| {
             let find = |name: &str| state.job_named(name).ok_or_else(|| no_such_job(name));
@@ -99,7 +99,7 @@ pub fn answer(shared: &CoordinatorContext, query: &Query) -> Result<Vec<u8>, Sta
 }
 
 /// Why workers cannot load their policy, by worker name.
-pub type PolicyErrors = BTreeMap<String, String>;
+pub(crate) type PolicyErrors = BTreeMap<String, String>;
 
 fn policy_errors(state: &State, view: &ClusterView) -> PolicyErrors {
     let errors = view.observations().iter().filter_map(|(id, report)| {
@@ -113,14 +113,14 @@ fn policy_errors(state: &State, view: &ClusterView) -> PolicyErrors {
 
 /// The measurements of all active jobs at one moment.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Samples {
+pub(crate) struct Samples {
     pub at: Millis,
     pub jobs: Vec<Sample>,
 }
 
 /// The measurements of one job, which are cheap enough to take continuously.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Sample {
+pub(crate) struct Sample {
     pub id: JobId,
     pub phase: Phase,
     pub intent: Intent,
@@ -171,7 +171,7 @@ fn replication(state: &State, view: &ClusterView, id: JobId) -> Option<FollowSta
 
 /// A job's status without the parts that grow with the number of tables.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct JobSummary {
+pub(crate) struct JobSummary {
     /// Has no tables, no comparison results and a limited number of notes.
     pub status: JobStatus,
     pub progress: Progress,
@@ -208,7 +208,7 @@ pub struct JobSummary {
 /// The fields of a detailed [`JobStatus`] that are cheap enough to compute for every listed job.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct JobActivity {
+pub(crate) struct JobActivity {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub queued: Option<QueueStatus>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -233,7 +233,7 @@ fn activity(state: &State, view: &ClusterView, id: JobId) -> JobActivity {
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Verification {
+pub(crate) struct Verification {
     pub job: String,
     pub phase: Phase,
     pub ended_at_ms: Option<Millis>,
@@ -263,7 +263,7 @@ fn last_verification(state: &State, parent: &JobStatus) -> Option<Verification> 
 
 impl JobSummary {
     /// Returns the group that this job belongs to, which alone can be switched and completed.
-    pub fn group(&self) -> Option<&str> {
+    pub(crate) fn group(&self) -> Option<&str> {
         self.details
             .group
             .as_deref()
@@ -271,7 +271,7 @@ impl JobSummary {
     }
 
     /// Returns the index builds or the verification on which the job's phase waits.
-    pub fn current_step(&self) -> Option<&StepProgress> {
+    pub(crate) fn current_step(&self) -> Option<&StepProgress> {
         let kind = match self.status.phase {
             Phase::Copying if self.progress.percent == 100 => return self.details.steps.first(),
             Phase::Indexing => StepKind::Indexes,
@@ -282,7 +282,7 @@ impl JobSummary {
     }
 
     /// Returns the progress of the current step, or else of the copy, if it is known.
-    pub fn percent(&self) -> Option<u64> {
+    pub(crate) fn percent(&self) -> Option<u64> {
         match self.current_step() {
             Some(step) => step.permille.map(|it| u64::from(it / 10)),
             None => (self.progress.tables > 0).then_some(self.progress.percent),
@@ -292,7 +292,7 @@ impl JobSummary {
 
 /// The progress of a copy or comparison.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct Progress {
+pub(crate) struct Progress {
     pub rows: u64,
     pub rows_estimated: u64,
     /// Reaches 100 only when all rows are done.
@@ -439,7 +439,7 @@ fn job_list(state: &State, view: &ClusterView) -> Vec<JobSummary> {
 /// Selects a page of events.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct EventFilter {
+pub(crate) struct EventFilter {
     /// The name of a job, or empty for all events.
     pub job: String,
     /// Also list the routine steps of partitions, tasks and cutovers.
@@ -450,7 +450,7 @@ pub struct EventFilter {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub struct EventPage {
+pub(crate) struct EventPage {
     /// The newest event first.
     pub events: Vec<Value>,
     /// The `before` of the next page, if there are older events.

@@ -15,7 +15,7 @@ use super::queries::{JobSummary, PolicyErrors};
 use super::table_list::is_switching;
 
 #[derive(Serialize)]
-pub struct JobsResource {
+pub(super) struct JobsResource {
     pub jobs: Vec<JobResource>,
     pub policy_errors: Option<PolicyErrors>,
     #[serde(skip)]
@@ -25,7 +25,7 @@ pub struct JobsResource {
 /// Selects and orders the job list.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub struct JobFilter {
+pub(super) struct JobFilter {
     /// Text that the name or an address of a job must contain.
     pub search: String,
     pub sort: JobOrder,
@@ -35,7 +35,7 @@ pub struct JobFilter {
 /// The column by which jobs are sorted. Each starts with its worst value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum JobOrder {
+pub(super) enum JobOrder {
     /// Active and failed jobs before the others.
     #[default]
     Newest,
@@ -48,7 +48,7 @@ pub enum JobOrder {
 }
 
 impl JobsResource {
-    pub fn new(
+    pub(super) fn new(
         mut jobs: Vec<JobResource>,
         filter: JobFilter,
         policy_errors: Option<PolicyErrors>,
@@ -98,7 +98,7 @@ impl JobsResource {
 }
 
 #[derive(Serialize)]
-pub struct JobResource {
+pub(super) struct JobResource {
     #[serde(flatten)]
     pub assessment: Assessment,
     #[serde(flatten)]
@@ -111,7 +111,7 @@ pub struct JobResource {
 
 /// `None` means unknown, because there is no leader.
 #[derive(Serialize)]
-pub struct ClusterResource {
+pub(super) struct ClusterResource {
     pub peers: Vec<PeerListEntry>,
     pub workers: Option<Vec<WorkerStatus>>,
     pub policy_errors: Option<PolicyErrors>,
@@ -119,7 +119,7 @@ pub struct ClusterResource {
 }
 
 #[derive(Serialize)]
-pub struct CutoverResource {
+pub(super) struct CutoverResource {
     #[serde(flatten)]
     pub job: JobResource,
     /// The conditions that are known without querying the databases. Empty without CDC.
@@ -127,7 +127,7 @@ pub struct CutoverResource {
 }
 
 impl CutoverResource {
-    pub fn new(job: JobResource) -> CutoverResource {
+    pub(super) fn new(job: JobResource) -> CutoverResource {
         let status = &job.summary.status;
         let is_open = !matches!(status.phase, Phase::Completed | Phase::Cancelled);
         let applies = status.authority.is_some() && is_open;

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::paging::{PageFilter, Paging, matches_search};
 
 #[derive(Debug, Serialize, Deserialize)]
-pub struct TablePage {
+pub(super) struct TablePage {
     #[serde(flatten)]
     pub paging: Paging,
     #[serde(flatten)]
@@ -23,7 +23,7 @@ pub struct TablePage {
 /// What applies to all tables of a page.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct TableContext {
+pub(super) struct TableContext {
     pub job: String,
     /// Whether the initial copy is done and the job has applied changes since.
     pub has_changes: bool,
@@ -42,7 +42,7 @@ pub struct TableContext {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub struct TableRow {
+pub(super) struct TableRow {
     pub state: CopyProgress,
     /// Set once the job applies changes, or if the table has failed or needs a sync or reload.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -62,7 +62,7 @@ pub struct TableRow {
 /// How far a table is copied and verified. Tables are listed in this order, and then by size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum CopyProgress {
+pub(super) enum CopyProgress {
     Differs,
     Copying,
     Comparing,
@@ -92,7 +92,7 @@ fn copy_progress(table: &TableStatus, verdict: Option<&TableVerdict>) -> (CopyPr
 }
 
 /// Returns the later jobs that compare the databases of a migration, oldest first.
-pub fn comparisons<'a>(state: &'a State, job: &'a Job) -> impl Iterator<Item = &'a Job> {
+pub(super) fn comparisons<'a>(state: &'a State, job: &'a Job) -> impl Iterator<Item = &'a Job> {
     state.jobs().map(|(_, other)| other).filter(move |other| {
         job.spec.purpose.is_migration()
             && !other.spec.purpose.is_migration()
@@ -104,7 +104,7 @@ pub fn comparisons<'a>(state: &'a State, job: &'a Job) -> impl Iterator<Item = &
 
 /// Returns the newest `verify` or `repair` job whose differences no later one has ruled out, and the
 /// differing rows of each table. Only the direction in which the job replicates counts.
-pub fn known_differences(
+pub(crate) fn known_differences(
     state: &State,
     status: &JobStatus,
 ) -> Option<(String, BTreeMap<String, u64>)> {
@@ -127,7 +127,7 @@ pub fn known_differences(
 }
 
 /// Returns whether the job replicates to a database, or has failed while doing so.
-pub fn is_replicating(state: &State, status: &JobStatus) -> bool {
+pub(crate) fn is_replicating(state: &State, status: &JobStatus) -> bool {
     state.stream_of(status.id).is_some_and(|(_, job)| {
         job.is_followed()
             && status.authority.is_some()
@@ -139,7 +139,7 @@ pub fn is_replicating(state: &State, status: &JobStatus) -> bool {
 }
 
 /// Returns whether a cutover or failback is running.
-pub fn is_switching(status: &JobStatus) -> bool {
+pub(super) fn is_switching(status: &JobStatus) -> bool {
     status
         .cutover
         .iter()
@@ -175,7 +175,7 @@ fn differences_by_table(comparison: &Job) -> BTreeMap<String, u64> {
         .collect()
 }
 
-pub fn table_page(state: &State, status: &JobStatus, filter: &PageFilter) -> TablePage {
+pub(crate) fn table_page(state: &State, status: &JobStatus, filter: &PageFilter) -> TablePage {
     let mut context = table_context(state, status);
     let job = state.job(status.id);
     let differences = match known_differences(state, status) {

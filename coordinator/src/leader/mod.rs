@@ -54,7 +54,10 @@ enum TickOutcome {
 }
 
 impl LeaderLoop {
-    pub fn new(shared: CoordinatorContext, inbox: mpsc::Receiver<SessionEvent>) -> LeaderLoop {
+    pub(crate) fn new(
+        shared: CoordinatorContext,
+        inbox: mpsc::Receiver<SessionEvent>,
+    ) -> LeaderLoop {
         let role = shared.consensus.role();
         LeaderLoop {
             shared,
@@ -64,7 +67,7 @@ impl LeaderLoop {
     }
 
     /// Runs until the coordinator stops.
-    pub async fn run(mut self) {
+    pub(crate) async fn run(mut self) {
         let stop = self.shared.stop.clone();
         while !stop.is_cancelled() {
             let role = self.role.borrow_and_update().clone();

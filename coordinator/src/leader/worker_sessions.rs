@@ -92,7 +92,7 @@ pub(crate) struct LeaderState {
 }
 
 impl LeaderState {
-    pub fn new(term: u64) -> LeaderState {
+    pub(crate) fn new(term: u64) -> LeaderState {
         LeaderState {
             term,
             sessions: BTreeMap::new(),
@@ -104,7 +104,7 @@ impl LeaderState {
     }
 
     /// Handles one session event. A session from another term is dropped, which closes its stream.
-    pub fn handle_event(&mut self, event: SessionEvent, now: Millis) {
+    pub(crate) fn handle_event(&mut self, event: SessionEvent, now: Millis) {
         match event {
             SessionEvent::Connected {
                 session,
@@ -146,7 +146,7 @@ impl LeaderState {
 
     /// Updates the failure detector and the cluster view, and converts pending reports into
     /// commands.
-    pub fn process_reports(
+    pub(crate) fn process_reports(
         &mut self,
         state: &State,
         view: &mut ClusterView,
@@ -255,7 +255,7 @@ impl LeaderState {
 
     /// Recomputes the throttling limits, and returns directives for each session whose directives
     /// changed or whose heartbeat is due.
-    pub fn pending_directives(
+    pub(crate) fn pending_directives(
         &mut self,
         state: &State,
         view: &mut ClusterView,
@@ -318,7 +318,7 @@ impl LeaderState {
     }
 
     /// Sends the pending directives to their sessions.
-    pub fn send(&mut self, due: Vec<PendingDirectives>) {
+    pub(crate) fn send(&mut self, due: Vec<PendingDirectives>) {
         let now = Instant::now();
         for due in due {
             if let Some(session) = self.sessions.get_mut(&due.session) {

@@ -273,7 +273,7 @@ impl Consensus {
     }
 
     /// Returns the size of the serialized state in bytes.
-    pub fn state_bytes(&self) -> u64 {
+    pub(crate) fn state_bytes(&self) -> u64 {
         self.with_state(|state| types_and_encoding::encoded_bytes(state) as u64)
     }
 

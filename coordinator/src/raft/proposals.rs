@@ -32,7 +32,7 @@ impl Consensus {
     /// Runs `change` on the latest state, and returns its result once the new state is committed and
     /// applied locally. It runs again if an entry that it has not seen comes first, such as a
     /// membership change or a proposal whose caller has stopped waiting.
-    pub async fn change_state<T: Send + 'static>(
+    pub(crate) async fn change_state<T: Send + 'static>(
         &self,
         change: impl FnMut(&mut State) -> T + Send + 'static,
     ) -> Result<T, ProposeError> {

@@ -62,7 +62,7 @@ pub(super) struct ConditionMonitor {
 }
 
 impl ConditionMonitor {
-    pub fn decide(&mut self, state: &State, view: &ClusterView) -> Vec<Action> {
+    pub(super) fn decide(&mut self, state: &State, view: &ClusterView) -> Vec<Action> {
         let absent_before = std::mem::take(&mut self.absent_since);
         let mut actions = Vec::new();
         for (id, job) in state.jobs() {

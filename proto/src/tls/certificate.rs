@@ -7,7 +7,7 @@ use tokio_rustls::rustls::pki_types::pem::PemObject;
 use x509_parser::parse_x509_certificate;
 
 /// A subject's organizational unit names its role after this prefix, as in `sterna-worker`.
-pub const ROLE_PREFIX: &str = "sterna-";
+pub(crate) const ROLE_PREFIX: &str = "sterna-";
 /// The longest time before its expiry at which a certificate causes warnings.
 const EXPIRY_WARNING_MS: u64 = 30 * 86_400_000;
 
@@ -55,7 +55,7 @@ impl CertificateInfo {
     }
 
     /// Returns a warning during the last quarter of the certificate's life, but not more than 30 days ahead.
-    pub fn expiry_warning(&self, now: Millis) -> Option<String> {
+    pub(crate) fn expiry_warning(&self, now: Millis) -> Option<String> {
         let (name, left_ms) = (&self.name, self.not_after.since(now));
         let is_due = left_ms <= EXPIRY_WARNING_MS.min(self.not_after.since(self.not_before) / 4);
         is_due.then(|| match left_ms / 3_600_000 {

@@ -49,7 +49,7 @@ fn read(path: &Path) -> Result<Vec<u8>, String> {
 impl TlsFiles {
     /// Reads the directory with the certificate of the first of `roles` that it has. Without `roles`, no certificate
     /// is needed.
-    pub fn read(dir: &Path, roles: &[Role]) -> Result<TlsFiles, String> {
+    pub(super) fn read(dir: &Path, roles: &[Role]) -> Result<TlsFiles, String> {
         let authorities = read(&dir.join(AUTHORITY_FILE))?;
         let names = roles.iter().map(|role| role.name()).chain([GENERIC_NAME]);
         let candidates: Vec<String> = names.map(|name| format!("{name}.crt")).collect();
@@ -85,7 +85,7 @@ impl TlsFiles {
         })
     }
 
-    pub fn parse(&self, roles: &[Role]) -> Result<TlsMaterial, String> {
+    pub(super) fn parse(&self, roles: &[Role]) -> Result<TlsMaterial, String> {
         let invalid = |error: &dyn std::fmt::Display| format!("{AUTHORITY_FILE}: {error}");
         let (mut roots, mut authorities) = (RootCertStore::empty(), Vec::new());
         for der in CertificateDer::pem_slice_iter(&self.authorities) {

@@ -76,7 +76,7 @@ impl ClusterTls {
         })))
     }
 
-    pub fn allows_plaintext(&self) -> bool {
+    pub(crate) fn allows_plaintext(&self) -> bool {
         self.0.allows_plaintext
     }
 

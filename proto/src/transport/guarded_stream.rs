@@ -10,7 +10,7 @@ use tokio_util::sync::{CancellationToken, DropGuard, WaitForCancellationFutureOw
 
 type Signal = Pin<Box<WaitForCancellationFutureOwned>>;
 
-pub struct GuardedStream {
+pub(super) struct GuardedStream {
     stream: TcpStream,
     closed: Signal,
     /// The bytes that may still be read, and the signal that lifts this limit.
@@ -20,7 +20,7 @@ pub struct GuardedStream {
 
 impl GuardedStream {
     /// Cancelling `closed` makes all I/O fail. Dropping the stream cancels it.
-    pub fn new(stream: TcpStream, closed: &CancellationToken) -> GuardedStream {
+    pub(super) fn new(stream: TcpStream, closed: &CancellationToken) -> GuardedStream {
         GuardedStream {
             stream,
             closed: Box::pin(closed.clone().cancelled_owned()),
@@ -30,7 +30,7 @@ impl GuardedStream {
     }
 
     /// Suspends reading after `bytes` until `authenticated` is cancelled.
-    pub fn limit_until(&mut self, bytes: usize, authenticated: &CancellationToken) {
+    pub(crate) fn limit_until(&mut self, bytes: usize, authenticated: &CancellationToken) {
         self.budget = Some((bytes, Box::pin(authenticated.clone().cancelled_owned())));
     }
 
@@ -91,6 +91,6 @@ impl AsyncWrite for GuardedStream {
 }
 
 /// A connection with or without TLS.
-pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
+pub(super) trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for T {}

@@ -35,7 +35,7 @@ const SERVER_CHECKS: [&str; 10] = [
     "table-names",
 ];
 
-pub struct AbsentDatabase {
+pub(super) struct AbsentDatabase {
     /// The connector of the database itself, which cannot connect.
     pub database: Box<dyn Connector>,
     /// The connector of the maintenance database.

@@ -40,7 +40,10 @@ struct CheckState {
 impl WorkerPolicy {
     /// Starts a check of `jobs` if one is due, on another thread because a file system can hang.
     /// Returns the jobs that have lost a rule since the last call, whose work must stop.
-    pub fn track_jobs(self: &Arc<Self>, jobs: &BTreeMap<JobId, JobResources>) -> BTreeSet<JobId> {
+    pub(crate) fn track_jobs(
+        self: &Arc<Self>,
+        jobs: &BTreeMap<JobId, JobResources>,
+    ) -> BTreeSet<JobId> {
         let mut state = lock_unpoisoned(&self.job_checks.state);
         let is_due = { state.started.as_ref() }
             .is_none_or(|(at, check)| check.is_finished() && at.elapsed() >= CHECK_INTERVAL);
@@ -53,18 +56,18 @@ impl WorkerPolicy {
     }
 
     /// Checks the jobs at once, so that the report of a failure includes the obstacle behind it.
-    pub async fn recheck_jobs(self: &Arc<Self>) {
+    pub(crate) async fn recheck_jobs(self: &Arc<Self>) {
         let policy = Arc::clone(self);
         // After a panic or timeout, the previous results remain.
         let _ = timeout(RECHECK_TIMEOUT, spawn_blocking(move || policy.check_jobs())).await;
     }
 
-    pub fn refused_jobs(&self) -> BTreeMap<JobId, Refusal> {
+    pub(crate) fn refused_jobs(&self) -> BTreeMap<JobId, Refusal> {
         lock_unpoisoned(&self.job_checks.state).refusals.clone()
     }
 
     /// Returns whether the last check found that this worker cannot read or write the job's rows.
-    pub fn lacks_data(&self, job: JobId) -> bool {
+    pub(crate) fn lacks_data(&self, job: JobId) -> bool {
         let state = lock_unpoisoned(&self.job_checks.state);
         state
             .refusals

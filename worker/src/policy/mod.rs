@@ -188,7 +188,7 @@ pub(crate) struct WorkerPolicy {
 }
 
 impl WorkerPolicy {
-    pub fn new(file: Option<PolicyFile>, allows_commands: bool) -> WorkerPolicy {
+    pub(crate) fn new(file: Option<PolicyFile>, allows_commands: bool) -> WorkerPolicy {
         let policy = WorkerPolicy {
             file,
             allows_commands,
@@ -209,12 +209,12 @@ impl WorkerPolicy {
     }
 
     /// Returns whether jobs can run any program at all.
-    pub fn may_run_programs(&self) -> bool {
+    pub(crate) fn may_run_programs(&self) -> bool {
         self.allows_commands || self.is_enforced()
     }
 
     /// Returns why the policy file could not be loaded when it was last read.
-    pub fn load_error(&self) -> Option<String> {
+    pub(crate) fn load_error(&self) -> Option<String> {
         lock_unpoisoned(&self.file.as_ref()?.loaded).error.clone()
     }
 
@@ -248,28 +248,28 @@ impl WorkerPolicy {
         Err(Error::permanent(Code::PolicyDenied, what))
     }
 
-    pub fn check_endpoint(&self, endpoint: &Endpoint) -> Result<()> {
+    pub(crate) fn check_endpoint(&self, endpoint: &Endpoint) -> Result<()> {
         self.check_secret_command(endpoint.password.as_ref())?;
         self.check(|| Rule::for_endpoint(endpoint))
     }
 
-    pub fn check_salt(&self, salt: &SecretRef) -> Result<()> {
+    pub(crate) fn check_salt(&self, salt: &SecretRef) -> Result<()> {
         self.check_secret_command(Some(salt))?;
         self.check(|| Ok(Vec::from_iter(Rule::for_secret(salt, Destination::Masks))))
     }
 
-    pub fn check_action(&self, action: &HookRun) -> Result<()> {
+    pub(crate) fn check_action(&self, action: &HookRun) -> Result<()> {
         self.check(|| Ok(vec![rule_for_action(action)?]))
     }
 
     /// Checks a new job's resources together, so that one error lists all missing lines.
-    pub fn check_job(&self, spec: &JobSpec) -> Result<()> {
+    pub(crate) fn check_job(&self, spec: &JobSpec) -> Result<()> {
         let job = JobResources::from_spec(spec);
         self.enforce(|file| file.refusal(all_needs(&job), job.is_new))
     }
 
     /// Records the job's secret variables, which programs must not inherit.
-    pub fn register_secrets(&self, spec: &JobSpec) {
+    pub(crate) fn register_secrets(&self, spec: &JobSpec) {
         let probe = spec
             .cutover
             .probe
@@ -288,7 +288,7 @@ impl WorkerPolicy {
     }
 
     /// Returns a command for `program` whose environment has none of the passwords that this worker knows of.
-    pub fn command(&self, program: &str) -> Command {
+    pub(crate) fn command(&self, program: &str) -> Command {
         let mut names = lock_unpoisoned(&self.secret_variables).clone();
         names.extend(PASSWORD_VARIABLES.map(str::to_owned));
         if let Some(file) = &self.file {

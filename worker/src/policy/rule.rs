@@ -26,7 +26,7 @@ const MASKS: &str = "masks";
 
 /// A place to which a job sends requests or secrets.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Destination {
+pub(super) enum Destination {
     Database(Url),
     Directory(PathBuf),
     Bucket(Url),
@@ -36,7 +36,7 @@ pub enum Destination {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Rule {
+pub(super) enum Rule {
     Access(Destination),
     /// A secret's kind and name or command line. The rule also allows access to the destination.
     Secret(Vec<String>, Destination),
@@ -73,7 +73,7 @@ fn database_file(url: &str) -> Option<&Path> {
 }
 
 /// Returns the database file or archive directory that an endpoint names on this host.
-pub fn local_path(url: &str) -> Option<PathBuf> {
+pub(crate) fn local_path(url: &str) -> Option<PathBuf> {
     match database_file(url) {
         Some(file) => std::path::absolute(file).ok(),
         None => Url::parse(url)
@@ -177,7 +177,7 @@ impl Destination {
 
 impl Rule {
     /// Returns the rules that opening `endpoint` needs, for every host that it lists.
-    pub fn for_endpoint(endpoint: &Endpoint) -> Result<Vec<Rule>, String> {
+    pub(crate) fn for_endpoint(endpoint: &Endpoint) -> Result<Vec<Rule>, String> {
         let secrets = crate::connector::secrets_of(endpoint);
         let mut rules = Vec::new();
         for url in split_hosts(&endpoint.url) {
@@ -193,7 +193,7 @@ impl Rule {
     }
 
     /// Returns `None` for a secret that only the process which started the job has.
-    pub fn for_secret(secret: &SecretRef, destination: Destination) -> Option<Rule> {
+    pub(crate) fn for_secret(secret: &SecretRef, destination: Destination) -> Option<Rule> {
         let (kind, words) = match secret {
             SecretRef::File(path) => ("file", std::slice::from_ref(path)),
             SecretRef::Env(name) => ("env", std::slice::from_ref(name)),
@@ -206,12 +206,12 @@ impl Rule {
         ))
     }
 
-    pub fn for_http(url: &str) -> Result<Rule, String> {
+    pub(super) fn for_http(url: &str) -> Result<Rule, String> {
         Ok(Rule::Access(Destination::Http(parse_url(url)?)))
     }
 
     /// Parses one line. Returns `None` for a blank line or a comment.
-    pub fn parse(line: &str) -> Result<Option<Rule>, String> {
+    pub(super) fn parse(line: &str) -> Result<Option<Rule>, String> {
         let words = split_words(line)?;
         let texts: Vec<&str> = words.iter().map(String::as_str).collect();
         Ok(Some(match texts[..] {
@@ -240,7 +240,7 @@ impl Rule {
         }))
     }
 
-    pub fn allows(&self, needed: &Rule) -> bool {
+    pub(super) fn allows(&self, needed: &Rule) -> bool {
         match (self, needed) {
             (Rule::Access(allowed) | Rule::Secret(_, allowed), Rule::Access(needed)) => {
                 allowed.includes(needed)
@@ -259,7 +259,7 @@ impl Rule {
     }
 
     /// Returns the environment variable from which this rule reads a secret.
-    pub fn secret_variable(&self) -> Option<&String> {
+    pub(crate) fn secret_variable(&self) -> Option<&String> {
         match self {
             Rule::Secret(words, _) if words[0] == "env" => words.get(1),
             _ => None,

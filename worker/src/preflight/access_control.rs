@@ -18,7 +18,7 @@ const ROLES_CHECK: &str = "server-roles";
 const GAPS_SHOWN_MAX: usize = 20;
 
 /// The two databases of a job, which have the same engine.
-pub struct AccessMigration<'a> {
+pub(crate) struct AccessMigration<'a> {
     pub source: &'a dyn Connector,
     pub target: &'a dyn Connector,
     pub engine: Engine,
@@ -30,7 +30,7 @@ pub struct AccessMigration<'a> {
 impl AccessMigration<'_> {
     /// Reads the source's rules. They contain password hashes, so they are never part of the plan,
     /// which is stored and displayed.
-    pub async fn read_rules(&self) -> Result<Vec<AccessRule>> {
+    pub(crate) async fn read_rules(&self) -> Result<Vec<AccessRule>> {
         let mut rules = self.source.access_rules(self.spec).await?;
         if self.plan.is_none() {
             // The target has no tables yet, but their owners and grantees can already be checked.
@@ -42,7 +42,7 @@ impl AccessMigration<'_> {
     }
 
     /// Reads the rules that the job applies: without `--grants`, only the settings of the database.
-    pub async fn read_migrated_rules(&self) -> Result<Vec<AccessRule>> {
+    pub(crate) async fn read_migrated_rules(&self) -> Result<Vec<AccessRule>> {
         let mut rules = self.read_rules().await?;
         rules.retain(|rule| {
             self.spec.grants || (rule.kind == AccessKind::Setting && rule.account == PUBLIC)
@@ -63,7 +63,7 @@ impl AccessMigration<'_> {
     }
 
     /// Applies `rules` to the target. Fails unless every rule that is not optional holds afterwards.
-    pub async fn apply(&self, rules: Vec<AccessRule>, current: LeaseCheck) -> Result<()> {
+    pub(crate) async fn apply(&self, rules: Vec<AccessRule>, current: LeaseCheck) -> Result<()> {
         let check = to_check(self.sync(rules, AccessMode::Apply, current).await?);
         if check.code.is_some() {
             tracing::info!(gaps = %check.found, "some privileges were not migrated");
@@ -73,7 +73,7 @@ impl AccessMigration<'_> {
 
     /// Tries the source's rules, if `with_rules` is set, and `objects` on the target, without
     /// leaving a trace.
-    pub async fn rehearse(&self, with_rules: bool, objects: Vec<SchemaObject>) -> Check {
+    pub(crate) async fn rehearse(&self, with_rules: bool, objects: Vec<SchemaObject>) -> Check {
         let rehearsal = async {
             let rules = match with_rules {
                 true => self.read_migrated_rules().await?,
@@ -90,7 +90,7 @@ impl AccessMigration<'_> {
 
     /// Warns about the owners and privileges that the target lacks, for a job that does not migrate
     /// them. Returns `None` if there are none, or if an account may not read them.
-    pub async fn compare(&self) -> Result<Option<Check>> {
+    pub(crate) async fn compare(&self) -> Result<Option<Check>> {
         let comparison = async {
             let rules = self.read_rules().await?;
             self.sync(rules, AccessMode::Compare, LeaseCheck::always())

@@ -12,7 +12,7 @@ const NAME: &str = "visibility";
 
 /// Warns about objects that the account cannot see in one database. Returns `None` if nothing is
 /// hidden.
-pub async fn check(
+pub(crate) async fn check(
     connector: &dyn Connector,
     scope: CheckScope,
     spec: &JobSpec,
@@ -30,7 +30,7 @@ pub async fn check(
 }
 
 /// Adds what `checks` found to be hidden to the inventory of `catalog`.
-pub fn record(checks: &[Check], catalog: &mut Catalog) {
+pub(crate) fn record(checks: &[Check], catalog: &mut Catalog) {
     catalog
         .findings
         .inventory

@@ -18,7 +18,7 @@ use crate::stored_tables::{TargetTables, unwritten_columns};
 use crate::task::inspect::planned_catalog::PlannedCatalog;
 use crate::task::may_take_place;
 
-pub fn is_required(spec: &JobSpec) -> bool {
+pub(super) fn is_required(spec: &JobSpec) -> bool {
     let is_exposed = spec.follow == FollowMode::Live
         && (!spec.rules.is_empty() || keeps_tables(spec) || may_expect_reverse_ddl(spec));
     spec.purpose.is_migration()
@@ -41,7 +41,7 @@ fn keeps_tables(spec: &JobSpec) -> bool {
 }
 
 /// Returns the checks that apply. `planned` must have the job's claims.
-pub async fn check(
+pub(super) async fn check(
     source: &dyn Connector,
     target: &dyn Connector,
     spec: &JobSpec,

@@ -16,13 +16,13 @@ use crate::task::inspect::planned_catalog::PlannedCatalog;
 
 const NAME: &str = "old-rows";
 
-pub fn is_required(spec: &JobSpec) -> bool {
+pub(super) fn is_required(spec: &JobSpec) -> bool {
     spec.purpose.is_migration() && spec.has_filters() && (spec.shares_tables() || spec.has_rows())
 }
 
 /// Returns a check if the change log lacks such old rows, and records in `planned` that CDC is
 /// unavailable. `planned` must have the job's claims.
-pub async fn check(
+pub(super) async fn check(
     source: &dyn Connector,
     spec: &JobSpec,
     planned: &mut PlannedCatalog<'_>,

@@ -18,14 +18,14 @@ const CLOCK_SKEW_MAX_MS: i64 = 2_000;
 const SPACE_FACTOR: u64 = 3;
 
 /// Information about a database host, with its measured clock offset.
-pub struct HostMeasurement {
+pub(super) struct HostMeasurement {
     machine: HostInfo,
     /// Offset of the server's clock from the local clock, measured at the midpoint of the query.
     /// Positive if the server is ahead.
     clock_offset_ms: i64,
 }
 
-pub async fn measure_host(connector: &dyn Connector) -> Result<HostMeasurement> {
+pub(crate) async fn measure_host(connector: &dyn Connector) -> Result<HostMeasurement> {
     let before = now_us();
     let machine = connector.machine().await?;
     let middle = before + (now_us() - before) / 2;
@@ -39,7 +39,7 @@ pub async fn measure_host(connector: &dyn Connector) -> Result<HostMeasurement> 
 }
 
 /// Checks the difference between the clocks of source and target.
-pub fn check_clock_skew(
+pub(crate) fn check_clock_skew(
     source: &Result<HostMeasurement>,
     target: &Result<HostMeasurement>,
 ) -> Check {
@@ -69,7 +69,7 @@ fn now_us() -> i64 {
 
 /// Checks that the target has enough free disk space for `tables`. Returns `None` for a target
 /// without a server, whose connector runs its own check.
-pub fn check_disk_space(
+pub(crate) fn check_disk_space(
     target: &Result<HostMeasurement>,
     endpoint: &Endpoint,
     tables: &[TableSchema],

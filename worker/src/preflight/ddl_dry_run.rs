@@ -26,7 +26,7 @@ const REPLACE_ON_TARGET: &str = "-- a backup cannot be changed: if a function or
 
 /// Returns whether the DDL must be tested: the job creates tables on a different engine, flavor or
 /// version, or excludes some of the source's `objects`, on which others may depend.
-pub fn is_required(
+pub(crate) fn is_required(
     spec: &JobSpec,
     (from, to): (&EndpointFacts, &EndpointFacts),
     objects: &[SchemaObject],
@@ -55,7 +55,11 @@ fn creates_tables(spec: &JobSpec, to: &EndpointFacts) -> bool {
 
 /// Tests the planned DDL on the target. Returns `None` if no test is needed or possible, or if
 /// planning fails, which is reported elsewhere.
-pub async fn check(target: &dyn Connector, spec: &JobSpec, catalog: &Catalog) -> Option<Check> {
+pub(crate) async fn check(
+    target: &dyn Connector,
+    spec: &JobSpec,
+    catalog: &Catalog,
+) -> Option<Check> {
     let tables = catalog.tables.iter().map(|table| &table.schema);
     if !changes_storage_engine(spec, &catalog.target, tables)
         && !is_required(spec, (&catalog.source, &catalog.target), &catalog.objects)

@@ -11,7 +11,7 @@ use connector_base::{Connector, Error, Result, Role};
 use super::same_database;
 
 /// Returns whether the job needs the check. An adoption or a repair `rewrites` rows.
-pub fn applies(spec: &JobSpec, rewrites: bool) -> bool {
+pub(crate) fn applies(spec: &JobSpec, rewrites: bool) -> bool {
     let is_exempt = spec.overwrite_active_target
         || spec.reload.is_some()
         || spec.reverse.is_some()
@@ -21,7 +21,7 @@ pub fn applies(spec: &JobSpec, rewrites: bool) -> bool {
 }
 
 /// Returns `None` if there is nothing to report.
-pub async fn check(
+pub(crate) async fn check(
     source: &dyn Connector,
     target: &dyn Connector,
     spec: &JobSpec,
@@ -43,7 +43,7 @@ pub async fn check(
 
 /// Fails if the source is a replica of the target. Given the known `opposite_jobs`, also fails if a
 /// job replicates from the target to the source.
-pub async fn ensure_not_swapped(
+pub(crate) async fn ensure_not_swapped(
     source: &dyn Connector,
     target: &dyn Connector,
     spec: &JobSpec,

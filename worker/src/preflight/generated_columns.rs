@@ -8,7 +8,7 @@ use common::schema::{Column, TableSchema};
 use common::spec::job::JobSpec;
 use connector_base::shared::preflight::check_result_builders::format_name_list;
 
-pub fn check(spec: &JobSpec, tables: &[TableSchema]) -> Option<Check> {
+pub(super) fn check(spec: &JobSpec, tables: &[TableSchema]) -> Option<Check> {
     let (from, to) = spec.source.engine().zip(spec.target.engine())?;
     if from == to || !spec.purpose.is_migration() || spec.reverse.is_some() {
         return None;

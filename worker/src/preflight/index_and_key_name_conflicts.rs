@@ -23,7 +23,7 @@ const NAME: &str = "names";
 ///
 /// Returns `None` if the job creates no tables, if the target has no other tables, or if planning
 /// fails, which is reported elsewhere.
-pub async fn check(
+pub(super) async fn check(
     target: &dyn Connector,
     spec: &JobSpec,
     (tables, existing): (&[TableSchema], &[TableRef]),

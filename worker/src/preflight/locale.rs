@@ -12,7 +12,7 @@ use connector_base::shared::preflight::check_result_builders::check_not_run;
 const NAME: &str = "locale";
 
 /// Returns `None` if the locales are equal, or if one side has none.
-pub async fn check(
+pub(super) async fn check(
     (source, from): (&dyn Connector, &EndpointFacts),
     (target, to): (&dyn Connector, &EndpointFacts),
     spec: &JobSpec,

@@ -16,7 +16,7 @@ const CONNECTIONS_MIN: i64 = 3;
 const SCAN_ATTEMPTS: u32 = 3;
 
 /// Ignores connection errors, which other checks report.
-pub async fn check(
+pub(crate) async fn check(
     source: &dyn Connector,
     (target, engine): (&dyn Connector, Engine),
     spec: &JobSpec,
@@ -35,7 +35,7 @@ pub async fn check(
 }
 
 /// Warns if the job cannot see the sessions that wait for it on existing target tables.
-pub async fn check_existing_tables(
+pub(crate) async fn check_existing_tables(
     target: &dyn Connector,
     engine: Engine,
     spec: &JobSpec,
@@ -61,7 +61,7 @@ pub async fn check_existing_tables(
 
 /// Reports that index builds on new tables do not yield. That is a warning only if the target's
 /// `checks` have found other sessions at work there.
-pub fn check_index_builds(spec: &JobSpec, checks: &[Check]) -> Option<Check> {
+pub(crate) fn check_index_builds(spec: &JobSpec, checks: &[Check]) -> Option<Check> {
     if spec.target_mode != TargetMode::RequireEmpty
         || !spec.makes_tables()
         || spec.target.is_archive()
@@ -90,7 +90,11 @@ fn warning(side: CheckScope, found: &str) -> Check {
 }
 
 /// Runs [`Connector::check_rows`] outside a job, and repeats the scan if it has to yield.
-pub async fn check_rows(source: &dyn Connector, tables: &[TableSchema], to: Engine) -> Vec<Check> {
+pub(crate) async fn check_rows(
+    source: &dyn Connector,
+    tables: &[TableSchema],
+    to: Engine,
+) -> Vec<Check> {
     for _ in 0..SCAN_ATTEMPTS {
         let scan = source.check_rows(tables.to_vec(), to);
         if let Some(checks) = Arc::new(LockOwner::default()).run(scan).await {

@@ -9,7 +9,7 @@ pub(crate) mod catalog_visibility;
 mod cdc_hazards;
 mod change_ownership;
 mod clock_and_disk;
-pub mod ddl_dry_run;
+pub(crate) mod ddl_dry_run;
 pub(crate) mod direction;
 mod generated_columns;
 pub mod group;
@@ -21,7 +21,7 @@ pub(crate) mod overwrite_after_cutover;
 mod overwritten_tables;
 pub mod plan_preview;
 pub(crate) mod row_ownership;
-pub mod same_database;
+pub(crate) mod same_database;
 pub(crate) mod table_limit;
 mod table_sync;
 pub(crate) mod target_exposure;
@@ -570,7 +570,7 @@ pub fn blocking_error(checks: &[Check]) -> Option<Error> {
 
 /// Converts check warnings into job notes: leftover replication slots or triggers, objects that the
 /// account cannot see, and a summary of all other warnings.
-pub fn warning_notes(checks: &[Check]) -> Vec<String> {
+pub(crate) fn warning_notes(checks: &[Check]) -> Vec<String> {
     let left =
         |check: &&Check| check.grade == CheckOutcome::Warning && check.name == LEFT_BEHIND_CHECK;
     let left = checks.iter().filter(left).map(|check| {

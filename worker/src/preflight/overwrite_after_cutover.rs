@@ -19,7 +19,7 @@ use connector_base::{Connector, Result, Role, TargetTableState};
 const NAME: &str = "target-active";
 
 /// An existing target table that the job would drop or truncate.
-pub struct TableAtRisk {
+pub(crate) struct TableAtRisk {
     source: TableRef,
     target: TableRef,
     has_rows: bool,
@@ -28,7 +28,7 @@ pub struct TableAtRisk {
 /// Returns those of `tables`, given as pairs of source and target name, that exist on the target.
 /// Unreadable tables are assumed to contain rows: a corrupt table is a reason for a restore and
 /// must not prevent it.
-pub async fn find_tables_at_risk(
+pub(crate) async fn find_tables_at_risk(
     target: &dyn Connector,
     tables: &[(TableRef, TableRef)],
 ) -> Result<Vec<TableAtRisk>> {
@@ -54,7 +54,7 @@ pub async fn find_tables_at_risk(
 
 /// Checks that the job would not drop, truncate or adopt active tables, or replay old changes into
 /// them. Returns `None` if there is nothing to report.
-pub async fn check(
+pub(crate) async fn check(
     (source, from): (&dyn Connector, &EndpointFacts),
     (target, to): (&dyn Connector, &EndpointFacts),
     spec: &JobSpec,
@@ -77,7 +77,7 @@ pub async fn check(
 }
 
 /// Looks in both databases for a cutover that involved `tables`, except one of the job `own`.
-pub async fn find_cutover(
+pub(crate) async fn find_cutover(
     source: &dyn Connector,
     target: &dyn Connector,
     spec: &JobSpec,

@@ -17,7 +17,7 @@ use crate::task::row_scope::{has_target_rows, may_hold_foreign_rows};
 
 const NAME: &str = "scope";
 
-pub fn is_required(spec: &JobSpec) -> bool {
+pub(crate) fn is_required(spec: &JobSpec) -> bool {
     spec.purpose.is_migration()
         && (spec.shares_tables() || (spec.is_destructive() && spec.has_filters()))
         && !spec.target.is_archive()
@@ -25,7 +25,7 @@ pub fn is_required(spec: &JobSpec) -> bool {
 
 /// Checks the target's rows and records the job's claims in `planned`. Returns `None` if there is
 /// nothing to check, or if planning fails, which is reported elsewhere.
-pub async fn check(
+pub(crate) async fn check(
     target: &dyn Connector,
     spec: &JobSpec,
     planned: &mut PlannedCatalog<'_>,
@@ -169,7 +169,7 @@ fn contested_rows_check(tables: &[String]) -> Check {
 
 /// Returns a failed check if truncating or recreating the tables would remove rows outside the
 /// job's scope.
-pub async fn check_overwrite(
+pub(crate) async fn check_overwrite(
     target: &dyn Connector,
     spec: &JobSpec,
     plan: &Plan,

@@ -28,7 +28,7 @@ enum ServerRelation {
 
 /// Fails if the job would write to the data that it reads, directly or through replication.
 /// Separate schemas on one server are allowed.
-pub async fn ensure_distinct(
+pub(crate) async fn ensure_distinct(
     source: &dyn Connector,
     target: &dyn Connector,
     spec: &JobSpec,
@@ -75,7 +75,10 @@ pub(crate) async fn is_configured_replica(
 
 /// Returns whether making the source read-only would also make the target read-only. Depending on
 /// the engine, read-only mode covers a server or one database.
-pub async fn share_read_only_scope(source: &dyn Connector, target: &dyn Connector) -> Result<bool> {
+pub(crate) async fn share_read_only_scope(
+    source: &dyn Connector,
+    target: &dyn Connector,
+) -> Result<bool> {
     let DatabaseIdentity { own, held, .. } = source.signs().await?;
     let same = matches_any_marker(target, &own).await?;
     drop(held);
@@ -83,7 +86,7 @@ pub async fn share_read_only_scope(source: &dyn Connector, target: &dyn Connecto
 }
 
 /// Runs the preflight check that source and target are distinct databases.
-pub async fn check(
+pub(crate) async fn check(
     source: &dyn Connector,
     target: &dyn Connector,
     spec: &JobSpec,

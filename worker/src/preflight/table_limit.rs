@@ -7,7 +7,7 @@ use common::plan::preflight_result::{Check, CheckScope};
 const NAME: &str = "table-count";
 
 /// Returns a failed check if a job of this many tables exceeds the limit.
-pub fn check(tables: usize) -> Option<Check> {
+pub(crate) fn check(tables: usize) -> Option<Check> {
     (tables > TABLES_MAX).then(|| {
         let found = format!("the job selects {tables} tables, but the limit is {TABLES_MAX}");
         Check::failed(NAME, CheckScope::Source, Code::CheckFound, found)

@@ -15,7 +15,7 @@ use connector_base::{Connector, ReadRequest, Result};
 const SAMPLE_DEADLINE: Duration = Duration::from_secs(5);
 
 /// Returns `None` if nothing suspicious was found in time.
-pub async fn check(
+pub(super) async fn check(
     source: &dyn Connector,
     spec: &JobSpec,
     tables: &[TableSchema],

@@ -102,11 +102,11 @@ impl ConnectionMonitor {
     }
 
     /// Waits until there is a new measurement to report.
-    pub async fn wait_for_measurement(&self) {
+    pub(crate) async fn wait_for_measurement(&self) {
         self.measurements.changed.notified().await;
     }
 
-    pub fn capacities(&self) -> BTreeMap<String, ServerCapacity> {
+    pub(crate) fn capacities(&self) -> BTreeMap<String, ServerCapacity> {
         lock_unpoisoned(&self.measurements.capacities).clone()
     }
 
@@ -120,7 +120,7 @@ impl ConnectionMonitor {
 
     /// Records the end of a work unit. Returns true if the unit should be released instead of
     /// failed, because a server was full.
-    pub fn is_back_pressure(&self, job: JobId, failure: Option<&Failure>) -> bool {
+    pub(crate) fn is_back_pressure(&self, job: JobId, failure: Option<&Failure>) -> bool {
         let mut endpoints = lock_unpoisoned(&self.endpoints);
         let mut is_tolerated = false;
         for monitored in endpoints

@@ -12,7 +12,7 @@ use tonic::transport::Channel;
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Runs until the worker's session has ended. Also warns of expiring certificates.
-pub async fn run(tls: ClusterTls, mut leader: watch::Receiver<Option<Channel>>) {
+pub(crate) async fn run(tls: ClusterTls, mut leader: watch::Receiver<Option<Channel>>) {
     let polling = async {
         loop {
             let channel = leader.borrow_and_update().clone();

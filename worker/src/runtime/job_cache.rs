@@ -26,7 +26,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 const SMALL_PLAN_TABLES: usize = 128;
 
 /// Looks up a plan, by job and revision, in a coordinator that runs in the same process.
-pub type LocalPlans = Box<dyn Fn(&JobUid, u32) -> Option<Arc<Plan>> + Send + Sync>;
+pub(crate) type LocalPlans = Box<dyn Fn(&JobUid, u32) -> Option<Arc<Plan>> + Send + Sync>;
 
 /// One revision of a job, and the time at which this worker last had a work unit of the job.
 #[derive(Clone)]
@@ -170,7 +170,7 @@ impl JobContextCache {
     }
 
     /// Returns the server instances that the job's connections must reach.
-    pub fn pins(&self, job: JobId, context: &JobContext) -> ServerPins {
+    pub(crate) fn pins(&self, job: JobId, context: &JobContext) -> ServerPins {
         let cache = self.cache();
         let known = cache.get(&(job, context.uid.clone()));
         known.map_or_else(|| pins_of(context), |known| known.pins.clone())
@@ -178,7 +178,7 @@ impl JobContextCache {
 
     /// Returns the number of partitions of a job whose copy is complete. Refetches the context if
     /// it predates the end of the copy.
-    pub async fn committed_partitions(
+    pub(crate) async fn committed_partitions(
         &self,
         job: JobId,
         context: &JobContext,
@@ -194,7 +194,11 @@ impl JobContextCache {
     }
 
     /// Fetches a planned job's header again, for the data that changes without a new revision.
-    pub async fn fetch_current(&self, job: JobId, context: &JobContext) -> Result<JobContext> {
+    pub(crate) async fn fetch_current(
+        &self,
+        job: JobId,
+        context: &JobContext,
+    ) -> Result<JobContext> {
         let mut retry = Retry::new("fetch the progress of", job);
         loop {
             let status = match Box::pin(self.transfer.fetch_header(job, &context.uid)).await {
@@ -219,7 +223,7 @@ impl JobContextCache {
 
     /// Evicts the contexts of jobs that have been absent from `jobs` for longer than the idle
     /// timeout.
-    pub fn keep_only(&self, jobs: &BTreeSet<JobId>) {
+    pub(crate) fn keep_only(&self, jobs: &BTreeSet<JobId>) {
         self.evict_idle(Instant::now(), jobs);
     }
 

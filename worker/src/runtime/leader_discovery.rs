@@ -28,7 +28,7 @@ const IMMEDIATE_HINTS_MAX: u32 = 3;
 const ROUNDS_BEFORE_REMEMBERED: u32 = 10;
 
 /// An open gRPC stream to the leader.
-pub struct LeaderConnection {
+pub(crate) struct LeaderConnection {
     pub address: String,
     pub channel: Channel,
     /// The latest report to send. It replaces any older report that is still unsent.
@@ -37,7 +37,7 @@ pub struct LeaderConnection {
 }
 
 /// Chooses the coordinators to contact next, and the backoff before doing so.
-pub struct Dialer {
+pub(crate) struct Dialer {
     known: KnownCoordinators,
     /// Leaders that were hinted at since the members were last learned.
     hinted: Vec<String>,
@@ -49,13 +49,13 @@ pub struct Dialer {
 
 /// One round of connection attempts: a delay, after which all `candidates` are contacted.
 #[derive(Debug, PartialEq, Eq)]
-pub struct DialRound {
+pub(crate) struct DialRound {
     pub wait: Duration,
     pub candidates: Vec<String>,
 }
 
 impl Dialer {
-    pub fn new(known: KnownCoordinators, seed: u64) -> Dialer {
+    pub(crate) fn new(known: KnownCoordinators, seed: u64) -> Dialer {
         Dialer {
             known,
             hinted: Vec::new(),
@@ -67,7 +67,7 @@ impl Dialer {
     }
 
     /// Returns the first round of connection attempts after startup or a lost session.
-    pub fn first_round(&mut self) -> DialRound {
+    pub(crate) fn first_round(&mut self) -> DialRound {
         self.current_hint = None;
         DialRound {
             wait: self.backoff(),
@@ -76,26 +76,26 @@ impl Dialer {
     }
 
     /// Resets the backoff after a message from the leader.
-    pub fn reset_backoff(&mut self) {
+    pub(crate) fn reset_backoff(&mut self) {
         self.failures = 0;
         self.avoided = None;
     }
 
     /// Records the members that the leader's directives name.
-    pub fn learn(&mut self, members: &ClusterMembers) {
+    pub(crate) fn learn(&mut self, members: &ClusterMembers) {
         self.known.learn(members);
         self.hinted.clear();
     }
 
     /// Excludes `address`, a leader of an older term, from the next round.
-    pub fn avoid(&mut self, address: &str) {
+    pub(crate) fn avoid(&mut self, address: &str) {
         self.failures += 1;
         self.avoided = Some(address.to_owned());
     }
 
     /// Returns the next round after no leader was found. `hint` is the leader's address according
     /// to a coordinator.
-    pub fn next_round(&mut self, hint: Option<String>) -> DialRound {
+    pub(crate) fn next_round(&mut self, hint: Option<String>) -> DialRound {
         self.failures += 1;
         match hint {
             Some(leader) if self.current_hint.as_ref() != Some(&leader) => {
@@ -158,7 +158,7 @@ impl Dialer {
 
 /// The reasons why no coordinator accepted the worker's connection.
 #[derive(Debug, Default)]
-pub struct DialFailure {
+pub(crate) struct DialFailure {
     /// The leader's address according to a coordinator.
     pub leader: Option<String>,
     /// The address and error of each failed attempt.
@@ -166,7 +166,7 @@ pub struct DialFailure {
 }
 
 /// Runs one round of connection attempts and returns the first connection that is accepted.
-pub async fn dial(
+pub(crate) async fn dial(
     round: DialRound,
     report: v1::Report,
     tls: Option<ClusterTls>,
@@ -269,7 +269,7 @@ fn endpoint(address: &str) -> Result<Endpoint, tonic::transport::Error> {
 }
 
 /// Returns whether `address` is a valid `host:port`.
-pub fn is_address(address: &str) -> bool {
+pub(crate) fn is_address(address: &str) -> bool {
     let port = address
         .rsplit_once(':')
         .map(|(_, port)| port.parse::<u16>());
@@ -277,14 +277,14 @@ pub fn is_address(address: &str) -> bool {
 }
 
 /// Creates a gRPC client with Sterna's message size limits.
-pub fn client(channel: Channel) -> WorkerClient<Channel> {
+pub(crate) fn client(channel: Channel) -> WorkerClient<Channel> {
     WorkerClient::new(channel)
         .max_decoding_message_size(limits::MESSAGE_BYTES_MAX)
         .max_encoding_message_size(limits::MESSAGE_BYTES_MAX)
 }
 
 /// Extracts the leader's address from the error status of a coordinator that is not the leader.
-pub fn leader_hint(status: &tonic::Status) -> Option<String> {
+pub(crate) fn leader_hint(status: &tonic::Status) -> Option<String> {
     let leader = status.metadata().get(proto::LEADER_KEY)?.to_str().ok()?;
     is_address(leader).then(|| leader.to_owned())
 }

@@ -33,7 +33,7 @@ use crate::{RequestedState, WorkerStats};
 const NO_LEADER_WARNING_DELAY: Duration = Duration::from_secs(3);
 
 /// The components and settings of a worker's main loop.
-pub struct SessionParts {
+pub(crate) struct SessionParts {
     pub hello: WorkerHello,
     pub coordinators: KnownCoordinators,
     pub runner: UnitRunner,
@@ -45,7 +45,7 @@ pub struct SessionParts {
 }
 
 /// The state of a worker's main loop, from startup to shutdown.
-pub struct LeaderSession {
+pub(crate) struct LeaderSession {
     parts: SessionParts,
     dialer: Dialer,
     tick: Interval,
@@ -78,7 +78,7 @@ enum DisconnectReason {
 }
 
 impl LeaderSession {
-    pub fn new(parts: SessionParts) -> LeaderSession {
+    pub(crate) fn new(parts: SessionParts) -> LeaderSession {
         let mut tick = interval(Duration::from_millis(limits::REPORT_INTERVAL_MS));
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         LeaderSession {
@@ -98,7 +98,7 @@ impl LeaderSession {
     }
 
     /// Runs the worker's main loop until shutdown.
-    pub async fn run(mut self) {
+    pub(crate) async fn run(mut self) {
         let mut round = self.dialer.first_round();
         while let Some(link) = self.find_leader(round).await {
             let address = link.address.clone();

@@ -10,9 +10,9 @@ use common::protocol::job_context::JobContext;
 use common::schema::Column;
 use tokio::sync::OnceCell;
 
-pub type TablePlans = BTreeMap<TableNo, TablePlan>;
+pub(crate) type TablePlans = BTreeMap<TableNo, TablePlan>;
 /// The columns that the plan does not write, by the full name of their target table.
-pub type TargetOnlyColumns = BTreeMap<String, Vec<Column>>;
+pub(crate) type TargetOnlyColumns = BTreeMap<String, Vec<Column>>;
 /// A modified copy of a whole plan, with the altered tables that it reflects.
 type DerivedPlan = (TablePlans, Arc<Plan>);
 
@@ -48,7 +48,7 @@ impl Deref for LoadedJob {
 }
 
 impl LoadedJob {
-    pub fn from_header(mut context: JobContext) -> LoadedJob {
+    pub(crate) fn from_header(mut context: JobContext) -> LoadedJob {
         LoadedJob {
             plan: context.plan.take().map(Arc::new),
             context: Arc::new(context),
@@ -58,7 +58,7 @@ impl LoadedJob {
         }
     }
 
-    pub fn with_whole_plan(&self, plan: Arc<Plan>) -> LoadedJob {
+    pub(crate) fn with_whole_plan(&self, plan: Arc<Plan>) -> LoadedJob {
         LoadedJob {
             plan: Some(plan),
             own_tables: None,
@@ -75,7 +75,7 @@ impl LoadedJob {
 
     /// Returns the job with a modified copy of its whole plan. `derive` runs only if `altered`
     /// differs from that of the previous call.
-    pub fn with_derived_plan(
+    pub(crate) fn with_derived_plan(
         &self,
         altered: &TablePlans,
         derive: impl FnOnce(&Plan) -> Plan,
@@ -90,7 +90,7 @@ impl LoadedJob {
     }
 
     /// Returns the job with the `altered` and added tables of a CDC checkpoint.
-    pub fn with_altered(&self, altered: &TablePlans) -> LoadedJob {
+    pub(crate) fn with_altered(&self, altered: &TablePlans) -> LoadedJob {
         match &self.own_tables {
             _ if altered
                 .iter()
@@ -115,7 +115,7 @@ impl LoadedJob {
         }
     }
 
-    pub fn set_committed_partitions(&mut self, committed: Option<u32>) {
+    pub(crate) fn set_committed_partitions(&mut self, committed: Option<u32>) {
         Arc::make_mut(&mut self.context).committed_partitions = committed;
     }
 }

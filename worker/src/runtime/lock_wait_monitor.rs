@@ -28,7 +28,7 @@ static QUERYING: Mutex<()> = Mutex::const_new(());
 
 /// Reports the sessions that block a work unit until the future is dropped. `task` is `None` for a
 /// partition.
-pub async fn monitor_blockers(ctx: &TaskContext, task: Option<&TaskKind>) -> Infallible {
+pub(crate) async fn monitor_blockers(ctx: &TaskContext, task: Option<&TaskKind>) -> Infallible {
     let waiting = match task {
         Some(TaskKind::Secure) => WaitCondition::Open,
         _ => WaitCondition::Lock,
@@ -83,7 +83,7 @@ pub async fn monitor_blockers(ctx: &TaskContext, task: Option<&TaskKind>) -> Inf
 }
 
 /// Reports the progress of a long index build until the future is dropped.
-pub async fn monitor_index_build(ctx: &TaskContext, task: Option<&TaskKind>) -> Infallible {
+pub(crate) async fn monitor_index_build(ctx: &TaskContext, task: Option<&TaskKind>) -> Infallible {
     sleep(LONG_WAIT).await;
     let Some(table) = task.and_then(|task| indexed_table(ctx, task)) else {
         return std::future::pending().await;

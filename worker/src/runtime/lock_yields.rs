@@ -36,7 +36,7 @@ type YieldKey = (JobId, Option<WorkUnit>);
 
 /// The recent yields on this worker.
 #[derive(Default)]
-pub struct LockYields(Mutex<BTreeMap<YieldKey, YieldHistory>>);
+pub(crate) struct LockYields(Mutex<BTreeMap<YieldKey, YieldHistory>>);
 
 #[derive(Default)]
 struct YieldHistory {
@@ -71,12 +71,12 @@ impl YieldHistory {
 
 impl LockYields {
     /// Returns whether an earlier run of the lease's work unit has yielded.
-    pub fn has_yielded(&self, lease: Lease) -> bool {
+    pub(crate) fn has_yielded(&self, lease: Lease) -> bool {
         lock_unpoisoned(&self.0).contains_key(&(lease.job, Some(lease.unit)))
     }
 
     /// Returns true once after this worker has given up the job's snapshot.
-    pub fn take_snapshot_yield(&self, job: JobId) -> bool {
+    pub(crate) fn take_snapshot_yield(&self, job: JobId) -> bool {
         let mut yields = lock_unpoisoned(&self.0);
         let history = yields.get_mut(&(job, None));
         history.is_some_and(|history| std::mem::take(&mut history.is_latest))
@@ -87,7 +87,7 @@ impl LockYields {
     }
 
     /// Returns the most rows that a run of the lease's work unit has processed before it yielded.
-    pub fn rows_reached(&self, lease: Lease) -> u64 {
+    pub(crate) fn rows_reached(&self, lease: Lease) -> u64 {
         let yields = lock_unpoisoned(&self.0);
         let history = yields.get(&(lease.job, Some(lease.unit)));
         history.map_or(0, |history| history.rows_reached)
@@ -113,7 +113,7 @@ fn is_failback_sync(ctx: &TaskContext) -> bool {
 }
 
 /// Runs a work unit, and releases it if it has to yield. `task` is `None` for a partition.
-pub async fn run_yielding(
+pub(crate) async fn run_yielding(
     ctx: &TaskContext,
     task: Option<&TaskKind>,
     work: BoxFuture<'_, UnitExit>,

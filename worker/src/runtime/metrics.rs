@@ -15,7 +15,7 @@ type Labels = Vec<(&'static str, &'static str)>;
 
 /// The stage at which rows are counted.
 #[derive(Clone, Copy, Debug)]
-pub enum RowStage {
+pub(crate) enum RowStage {
     Read,
     Written,
     /// Rows that were read but excluded by the job's filter.
@@ -89,7 +89,7 @@ impl WorkerMetrics {
         }
     }
 
-    pub fn add_rows(&self, side: RowStage, rows: u64, bytes: u64) {
+    pub(crate) fn add_rows(&self, side: RowStage, rows: u64, bytes: u64) {
         let side = match side {
             RowStage::Read => "read",
             RowStage::Written => "written",
@@ -100,13 +100,13 @@ impl WorkerMetrics {
         self.bytes.get_or_create(&labels).inc_by(bytes);
     }
 
-    pub fn unit_started(&self) {
+    pub(crate) fn unit_started(&self) {
         self.running.inc();
     }
 
     /// Records a finished work unit. `outcome` is `None` if the unit left a prepared transaction on
     /// the target to be resolved later.
-    pub fn unit_ended(&self, kind: &'static str, outcome: Option<&WorkUnitOutcome>) {
+    pub(crate) fn unit_ended(&self, kind: &'static str, outcome: Option<&WorkUnitOutcome>) {
         self.running.dec();
         let outcome = match outcome {
             None => "left",
@@ -124,19 +124,19 @@ impl WorkerMetrics {
         self.units.get_or_create(&labels).inc();
     }
 
-    pub fn session_opened(&self) {
+    pub(crate) fn session_opened(&self) {
         self.sessions.inc();
     }
 
-    pub fn stale_directives(&self) {
+    pub(crate) fn stale_directives(&self) {
         self.stale.inc();
     }
 
-    pub fn self_stopped(&self) {
+    pub(crate) fn self_stopped(&self) {
         self.self_stops.inc();
     }
 
-    pub fn rows_written(&self) -> u64 {
+    pub(crate) fn rows_written(&self) -> u64 {
         let labels = vec![("side", "written")];
         self.rows.get_or_create(&labels).get()
     }
@@ -159,7 +159,7 @@ impl WorkerMetrics {
 
 /// Returns the resident memory of this process in bytes, or 0 if the operating system does not
 /// report it.
-pub fn resident_bytes() -> u64 {
+pub(crate) fn resident_bytes() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     parse_resident_bytes(&status).unwrap_or(0)
 }

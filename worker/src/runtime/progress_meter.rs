@@ -79,18 +79,18 @@ impl Drop for WaitGuard<'_> {
 }
 
 impl ProgressMeter {
-    pub fn add_rows(&self, rows: u64, bytes: u64) {
+    pub(crate) fn add_rows(&self, rows: u64, bytes: u64) {
         self.rows.fetch_add(rows, Ordering::Relaxed);
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
     /// Updates the reported progress of a CDC task. Lag is updated separately, by
     /// [`ProgressMeter::update_lag`].
-    pub fn update_cdc(&self, change: impl FnOnce(&mut FollowProgress)) {
+    pub(crate) fn update_cdc(&self, change: impl FnOnce(&mut FollowProgress)) {
         change(lock_unpoisoned(&self.cdc).progress.get_or_insert_default());
     }
 
-    pub fn update_table_counts<T>(&self, change: impl FnOnce(&mut TableCounts) -> T) -> T {
+    pub(crate) fn update_table_counts<T>(&self, change: impl FnOnce(&mut TableCounts) -> T) -> T {
         change(
             &mut lock_unpoisoned(&self.table_counts)
                 .get_or_insert_default()
@@ -99,14 +99,14 @@ impl ProgressMeter {
     }
 
     /// Returns the counts of the next `limit` tables, if the work unit counts changes.
-    pub fn table_counts(&self, limit: usize) -> Option<TableCounts> {
+    pub(crate) fn table_counts(&self, limit: usize) -> Option<TableCounts> {
         let mut guard = lock_unpoisoned(&self.table_counts);
         let (counts, cursor) = guard.as_mut()?;
         Some(counts.next_page(cursor, limit))
     }
 
     /// Calls `change` with the lag tracker and the current time.
-    pub fn update_lag(&self, change: impl FnOnce(&mut LagTracker, u64)) {
+    pub(crate) fn update_lag(&self, change: impl FnOnce(&mut LagTracker, u64)) {
         change(&mut lock_unpoisoned(&self.cdc).lag, now_ms());
     }
 
@@ -118,7 +118,7 @@ impl ProgressMeter {
     }
 
     /// Returns the kind of a wait that has been in progress for at least `long`, if any.
-    pub fn wait_longer_than(&self, long: Duration) -> Option<WaitOn> {
+    pub(crate) fn wait_longer_than(&self, long: Duration) -> Option<WaitOn> {
         let spent = *lock_unpoisoned(&self.wait_times);
         let lasts = |wait: &WaitOn| {
             let since = spent[*wait as usize].since;
@@ -130,24 +130,24 @@ impl ProgressMeter {
     }
 
     /// Sets or clears the description of the sessions that block this work unit.
-    pub fn set_blocker(&self, blocker: Option<String>) {
+    pub(crate) fn set_blocker(&self, blocker: Option<String>) {
         *lock_unpoisoned(&self.blocker) = blocker;
     }
 
-    pub fn set_index_progress(&self, progress: IndexProgress) {
+    pub(crate) fn set_index_progress(&self, progress: IndexProgress) {
         *lock_unpoisoned(&self.index) = Some(progress);
     }
 
-    pub fn index_progress(&self) -> Option<IndexProgress> {
+    pub(crate) fn index_progress(&self) -> Option<IndexProgress> {
         lock_unpoisoned(&self.index).clone()
     }
 
     /// Sets or clears the warning about a shard's unreplicated tables and colliding keys.
-    pub fn set_shard_warning(&self, warning: Option<String>) {
+    pub(crate) fn set_shard_warning(&self, warning: Option<String>) {
         *lock_unpoisoned(&self.shard_warning) = warning;
     }
 
-    pub fn shard_warning(&self) -> Option<String> {
+    pub(crate) fn shard_warning(&self) -> Option<String> {
         lock_unpoisoned(&self.shard_warning).clone()
     }
 
@@ -189,6 +189,6 @@ impl ProgressMeter {
 }
 
 /// Locks a mutex and ignores poisoning. Use it only for data that is consistent even after a panic.
-pub fn lock_unpoisoned<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn lock_unpoisoned<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

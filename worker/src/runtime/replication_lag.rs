@@ -24,7 +24,7 @@ struct UnappliedTransaction {
 
 /// Estimates the replication lag of one CDC task.
 #[derive(Debug, Default)]
-pub struct LagTracker {
+pub(crate) struct LagTracker {
     /// The log position up to which all of the job's changes are applied.
     applied_to: LogOrder,
     /// The oldest transaction that was read but not yet applied.
@@ -44,7 +44,7 @@ pub struct LagTracker {
 
 impl LagTracker {
     /// Records that a transaction ending at position `end` was read.
-    pub fn record_read(&mut self, end: LogOrder, committed_at: u64, now: u64) {
+    pub(crate) fn record_read(&mut self, end: LogOrder, committed_at: u64, now: u64) {
         if end > self.applied_to {
             self.oldest_unapplied.get_or_insert(UnappliedTransaction {
                 end,
@@ -55,7 +55,7 @@ impl LagTracker {
     }
 
     /// Records that the target has reached the given checkpoint.
-    pub fn record_applied(&mut self, checkpoint: &Checkpoint, now: u64) {
+    pub(crate) fn record_applied(&mut self, checkpoint: &Checkpoint, now: u64) {
         let known = self.synced_until.is_some() || self.oldest_unapplied.is_some();
         self.advance_to(checkpoint.position.order);
         // Ignore the commit time of the initial checkpoint, which can be days old on an idle
@@ -68,7 +68,7 @@ impl LagTracker {
     }
 
     /// Records the offset between the source's clock and the local clock.
-    pub fn record_source_clock(&mut self, source_ms: u64, now: u64) {
+    pub(crate) fn record_source_clock(&mut self, source_ms: u64, now: u64) {
         self.clock_offset_ms = source_ms.cast_signed().saturating_sub(now.cast_signed());
     }
 
@@ -79,7 +79,7 @@ impl LagTracker {
 
     /// Records that the stream has no pending events. The source may still be decoding, so this
     /// implies zero lag only if no unapplied position is known.
-    pub fn record_idle(&mut self, now: u64) {
+    pub(crate) fn record_idle(&mut self, now: u64) {
         self.last_contact = now;
         self.has_backlog = false;
         if self.oldest_unapplied.is_none() && self.end_samples.is_empty() {
@@ -88,7 +88,7 @@ impl LagTracker {
     }
 
     /// Records that all of the job's changes up to position `to` are applied.
-    pub fn advance_to(&mut self, to: LogOrder) {
+    pub(crate) fn advance_to(&mut self, to: LogOrder) {
         self.applied_to = self.applied_to.max(to);
         if self
             .oldest_unapplied
@@ -108,7 +108,7 @@ impl LagTracker {
     }
 
     /// Records that the source's change log had reached position `end` at time `sampled_at`.
-    pub fn record_log_end(&mut self, end: LogOrder, sampled_at: u64) {
+    pub(crate) fn record_log_end(&mut self, end: LogOrder, sampled_at: u64) {
         self.last_contact = sampled_at;
         if end <= self.applied_to && self.end_samples.is_empty() {
             self.set_synced_until(sampled_at);
@@ -124,7 +124,7 @@ impl LagTracker {
 
     /// Returns the age of the oldest unapplied change in milliseconds, or `None` if it is not known
     /// yet.
-    pub fn lag_ms(&self, now: u64) -> Option<u64> {
+    pub(crate) fn lag_ms(&self, now: u64) -> Option<u64> {
         if let Some(pending) = self.oldest_unapplied {
             // Some change logs record the session's timestamp, which a client can set to a future
             // time.

@@ -31,7 +31,7 @@ struct Measuring {
 
 impl RetainedLogMonitor {
     /// Measures exactly these jobs from now on.
-    pub fn set_jobs(&self, jobs: &[(JobUid, Endpoint)], secrets: &Secrets) {
+    pub(crate) fn set_jobs(&self, jobs: &[(JobUid, Endpoint)], secrets: &Secrets) {
         let mut known = self.sizes();
         known.retain(|(uid, _)| jobs.iter().any(|(job, _)| job == uid));
         let mut current = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -50,7 +50,7 @@ impl RetainedLogMonitor {
     }
 
     /// Returns the sizes in bytes from the last round, without the jobs that it could not measure.
-    pub fn sizes(&self) -> Sizes {
+    pub(crate) fn sizes(&self) -> Sizes {
         let current = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         current
             .as_ref()

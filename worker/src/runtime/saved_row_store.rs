@@ -18,8 +18,8 @@ use common::plan::preflight_result::{Check, CheckScope};
 use tempfile::NamedTempFile;
 use tokio::sync::{Mutex, MutexGuard};
 
-pub const DIRECTORY_VARIABLE: &str = "STERNA_SAVED_ROWS_DIR";
-pub const LIMIT_VARIABLE: &str = "STERNA_SAVED_ROWS_MIB";
+pub(crate) const DIRECTORY_VARIABLE: &str = "STERNA_SAVED_ROWS_DIR";
+pub(crate) const LIMIT_VARIABLE: &str = "STERNA_SAVED_ROWS_MIB";
 /// Set by a deployment whose directory does not outlive the worker.
 const EPHEMERAL_VARIABLE: &str = "STERNA_SAVED_ROWS_EPHEMERAL";
 const DEFAULT_LIMIT_MIB: u64 = 1_024;
@@ -32,7 +32,7 @@ const PROVISIONAL_AGE: Duration = Duration::from_secs(6 * 3_600);
 
 /// What a file holds, which decides how the size limit applies.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum SavedRowKind {
+pub(crate) enum SavedRowKind {
     /// Rows that are about to change. They must fit within the limit.
     Planned,
     /// All rows of one range, which may change. The directory must not be over the limit already.
@@ -49,7 +49,7 @@ pub struct SavedRowStore {
 }
 
 /// A file that is being written. Dropping it removes the file.
-pub struct SavedRowFile<'a> {
+pub(crate) struct SavedRowFile<'a> {
     file: BufWriter<NamedTempFile>,
     directory: PathBuf,
     kind: SavedRowKind,
@@ -74,7 +74,7 @@ impl SavedRowStore {
         self.directory().join(format!("{FILE_PREFIX}{job}-*.jsonl"))
     }
 
-    pub fn has_files_of(&self, job: &JobUid) -> bool {
+    pub(crate) fn has_files_of(&self, job: &JobUid) -> bool {
         let prefix = format!("{FILE_PREFIX}{job}-");
         let mut files = fs::read_dir(self.directory())
             .into_iter()
@@ -114,7 +114,7 @@ impl SavedRowStore {
         )))
     }
 
-    pub async fn create_file(&self, kind: SavedRowKind) -> io::Result<SavedRowFile<'_>> {
+    pub(crate) async fn create_file(&self, kind: SavedRowKind) -> io::Result<SavedRowFile<'_>> {
         let limit_mib = limit_mib()?;
         let (writing, directory) = (self.writing.lock().await, self.directory());
         DirBuilder::new()
@@ -142,7 +142,7 @@ impl SavedRowStore {
 }
 
 impl SavedRowFile<'_> {
-    pub fn append(&mut self, line: &[u8]) -> io::Result<()> {
+    pub(crate) fn append(&mut self, line: &[u8]) -> io::Result<()> {
         self.used_bytes += line.len() as u64;
         if self.kind == SavedRowKind::Planned && self.exceeds_limit() {
             self.make_room()?;
@@ -173,7 +173,7 @@ impl SavedRowFile<'_> {
 
     /// Makes the file durable, and returns its path. The name depends on the content, so a retry that
     /// saves the same rows adds no file.
-    pub async fn commit(self, job: &JobUid) -> io::Result<PathBuf> {
+    pub(crate) async fn commit(self, job: &JobUid) -> io::Result<PathBuf> {
         let (file, directory) = (self.file.into_inner()?, self.directory);
         let suffix = match self.kind {
             SavedRowKind::Provisional => PROVISIONAL_SUFFIX,
@@ -195,7 +195,7 @@ impl SavedRowFile<'_> {
     }
 }
 
-pub fn is_ephemeral() -> bool {
+pub(crate) fn is_ephemeral() -> bool {
     std::env::var_os(EPHEMERAL_VARIABLE).is_some_and(|value| value == "1")
 }
 

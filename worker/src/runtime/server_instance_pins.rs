@@ -12,7 +12,7 @@ use crate::connector;
 
 /// The pinned source and target servers of a job. The default accepts any server.
 #[derive(Clone, Default)]
-pub struct ServerPins {
+pub(crate) struct ServerPins {
     source: Option<InstancePin>,
     target: Option<InstancePin>,
     /// Whether the work unit takes a position in the source's change log although it has no pin.
@@ -20,7 +20,7 @@ pub struct ServerPins {
 }
 
 impl ServerPins {
-    pub fn new(servers: JobServers) -> ServerPins {
+    pub(crate) fn new(servers: JobServers) -> ServerPins {
         ServerPins {
             source: Some(InstancePin::new(Role::Source, servers.source)),
             target: Some(InstancePin::new(Role::Target, servers.target)),
@@ -31,7 +31,7 @@ impl ServerPins {
     /// Returns the pins that apply to `order`. Inspection pins the servers again, and a failover or
     /// resync the source. Cancelling a job and unblocking writes accept any server, because they must
     /// also work after a failover.
-    pub fn for_order(self, order: &WorkOrder) -> ServerPins {
+    pub(crate) fn for_order(self, order: &WorkOrder) -> ServerPins {
         let WorkOrder::Run { task } = order else {
             return self;
         };
@@ -58,7 +58,7 @@ impl ServerPins {
     }
 
     /// Opens the job's source or target.
-    pub fn open(
+    pub(crate) fn open(
         &self,
         role: Role,
         spec: &JobSpec,
@@ -83,7 +83,7 @@ impl ServerPins {
     }
 
     /// Returns the pinned servers as they were last seen.
-    pub fn servers(&self) -> JobServers {
+    pub(crate) fn servers(&self) -> JobServers {
         JobServers {
             source: self.source.as_ref().and_then(InstancePin::instance),
             target: self.target.as_ref().and_then(InstancePin::instance),
@@ -91,7 +91,7 @@ impl ServerPins {
     }
 
     /// Adds the servers that inspection reached to its result.
-    pub fn record(&self, catalog: &mut Catalog) {
+    pub(crate) fn record(&self, catalog: &mut Catalog) {
         catalog.servers = Some(self.servers());
         for (end, pin) in [("source", &self.source), ("target", &self.target)] {
             if pin.as_ref().is_some_and(InstancePin::is_unidentified) {

@@ -43,7 +43,7 @@ pub struct SourcePresence(Mutex<SessionsByJob>);
 
 impl SourcePresence {
     /// Opens a session on the job's source, if the job uses CDC and has no such session yet.
-    pub fn ensure_session(
+    pub(crate) fn ensure_session(
         &self,
         no: JobId,
         job: &LoadedJob,
@@ -82,7 +82,7 @@ impl SourcePresence {
 
     /// Closes the sessions of jobs that have been absent from `jobs` for longer than the idle
     /// timeout.
-    pub fn keep_only(&self, jobs: &BTreeSet<JobId>) {
+    pub(crate) fn keep_only(&self, jobs: &BTreeSet<JobId>) {
         self.jobs().retain(|(job, _), attended| {
             if jobs.contains(job) {
                 attended.last_used = Instant::now();

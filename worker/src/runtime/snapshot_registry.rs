@@ -45,7 +45,7 @@ impl SnapshotRegistry {
     }
 
     /// Returns the snapshot in which the job's work units read.
-    pub fn for_job(&self, job: JobId) -> Result<Arc<dyn Snapshot>> {
+    pub(crate) fn for_job(&self, job: JobId) -> Result<Arc<dyn Snapshot>> {
         let entries = self.entries();
         let found = entries
             .iter()
@@ -55,7 +55,7 @@ impl SnapshotRegistry {
             .ok_or_else(|| snapshot_lost_error("this worker has closed the snapshot"))
     }
 
-    pub fn lock_owner(&self, job: JobId) -> Option<Arc<LockOwner>> {
+    pub(crate) fn lock_owner(&self, job: JobId) -> Option<Arc<LockOwner>> {
         let entries = self.entries();
         let found = entries
             .iter()
@@ -64,7 +64,7 @@ impl SnapshotRegistry {
     }
 
     /// Closes the snapshots that `directives` does not name. Must be called before its units are started.
-    pub fn keep_only(&self, directives: &[Directive]) {
+    pub(crate) fn keep_only(&self, directives: &[Directive]) {
         self.entries().retain(|lease, entry| {
             directives.iter().any(|directive| {
                 let WorkOrder::Run { task } = &directive.order else {

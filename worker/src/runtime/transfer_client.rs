@@ -25,7 +25,7 @@ use super::leader_discovery;
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-pub type RpcResult<T> = std::result::Result<T, Status>;
+pub(crate) type RpcResult<T> = std::result::Result<T, Status>;
 
 /// A client of the current leader. The worker's session supplies the channel.
 pub struct TransferClient {
@@ -38,7 +38,7 @@ impl TransferClient {
     }
 
     /// Uploads the pages of a large catalog, and reduces the catalog to its header.
-    pub async fn upload_catalog(
+    pub(crate) async fn upload_catalog(
         &self,
         lease: Lease,
         uid: &JobUid,
@@ -66,7 +66,7 @@ impl TransferClient {
     }
 
     /// Fetches a job with the header of its plan.
-    pub async fn fetch_header(&self, job: JobId, uid: &JobUid) -> RpcResult<JobContext> {
+    pub(crate) async fn fetch_header(&self, job: JobId, uid: &JobUid) -> RpcResult<JobContext> {
         let request = v1::FetchJobRequest {
             job: job.0,
             job_uid: uid.to_string(),
@@ -90,7 +90,7 @@ impl TransferClient {
     }
 
     /// Fetches the plans of `tables`, which are in ascending order. Unknown tables are omitted.
-    pub async fn fetch_tables(
+    pub(crate) async fn fetch_tables(
         &self,
         job: JobId,
         context: &JobContext,
@@ -147,14 +147,14 @@ async fn with_timeout<T>(call: impl Future<Output = RpcResult<T>>) -> RpcResult<
 }
 
 /// Retries a request through a leader change, up to a deadline that starts at the first failure.
-pub struct Retry {
+pub(crate) struct Retry {
     action: &'static str,
     job: JobId,
     failing_since: Option<Instant>,
 }
 
 impl Retry {
-    pub fn new(action: &'static str, job: JobId) -> Retry {
+    pub(crate) fn new(action: &'static str, job: JobId) -> Retry {
         Retry {
             action,
             job,
@@ -163,7 +163,7 @@ impl Retry {
     }
 
     /// Waits before the next attempt, or gives up with the reason in `status`.
-    pub async fn wait_after(&mut self, status: Status) -> Result<()> {
+    pub(crate) async fn wait_after(&mut self, status: Status) -> Result<()> {
         let failure = proto::failure_from_status(&status)
             .unwrap_or_else(|| Failure::new(Code::NoCoordinator, status.message()));
         let what = format!("cannot {} job {}: {}", self.action, self.job, failure.what);

@@ -83,7 +83,7 @@ pub struct UnitInput {
 
 /// The lease, job and worker services available to a running work unit.
 #[derive(Clone)]
-pub struct TaskContext {
+pub(crate) struct TaskContext {
     pub lease: Lease,
     pub job: Arc<LoadedJob>,
     pub shared: Arc<WorkerServices>,
@@ -95,13 +95,13 @@ pub struct TaskContext {
 }
 
 /// Converts an error into the failed outcome of a work unit.
-pub fn exit_with_error(error: Error) -> UnitExit {
+pub(crate) fn exit_with_error(error: Error) -> UnitExit {
     let Error { class, failure } = error;
     UnitExit::Report(WorkUnitOutcome::Failed { class, failure })
 }
 
 /// Returns the transient failure of a work unit that panicked or was aborted inside this process.
-pub fn exit_aborted(what: impl Into<String>) -> UnitExit {
+pub(crate) fn exit_aborted(what: impl Into<String>) -> UnitExit {
     UnitExit::Report(WorkUnitOutcome::Failed {
         class: ErrorClass::Transient,
         failure: Failure::new(Code::Internal, what),
@@ -113,23 +113,23 @@ fn no_plan() -> Error {
 }
 
 impl TaskContext {
-    pub fn source(&self) -> Result<Box<dyn Connector>> {
+    pub(crate) fn source(&self) -> Result<Box<dyn Connector>> {
         self.pins
             .open(Role::Source, &self.job.spec, &self.shared.secrets)
     }
 
-    pub fn target(&self) -> Result<Box<dyn Connector>> {
+    pub(crate) fn target(&self) -> Result<Box<dyn Connector>> {
         self.pins
             .open(Role::Target, &self.job.spec, &self.shared.secrets)
     }
 
     /// Returns the whole plan, which is fetched if it is outside the work unit's scope.
-    pub async fn whole_plan(&self) -> Result<Arc<Plan>> {
+    pub(crate) async fn whole_plan(&self) -> Result<Arc<Plan>> {
         self.altered_plan(&TablePlans::new()).await
     }
 
     /// Returns the whole plan with the `altered` and added tables of a CDC checkpoint.
-    pub async fn altered_plan(&self, altered: &TablePlans) -> Result<Arc<Plan>> {
+    pub(crate) async fn altered_plan(&self, altered: &TablePlans) -> Result<Arc<Plan>> {
         let mut job = Arc::clone(&self.job);
         if job.own_tables.is_some() {
             job = self
@@ -148,13 +148,13 @@ impl TaskContext {
 
     /// Returns the plan. Its lists are empty unless the work unit has [`PlanScope::Whole`]; other
     /// units use [`TaskContext::table`].
-    pub fn plan(&self) -> Result<&Plan> {
+    pub(crate) fn plan(&self) -> Result<&Plan> {
         self.job.plan.as_deref().ok_or_else(no_plan)
     }
 
     /// Returns the snapshot in which the source must be read, or `None` unless the job is in
     /// snapshot mode.
-    pub fn snapshot(&self) -> Result<Option<Arc<dyn Snapshot>>> {
+    pub(crate) fn snapshot(&self) -> Result<Option<Arc<dyn Snapshot>>> {
         self.plan()?
             .snapshot
             .then(|| self.shared.snapshots.for_job(self.lease.job))
@@ -163,7 +163,7 @@ impl TaskContext {
 
     /// Returns the latest source position that the rows read so far may reflect, which a new source
     /// server must have reached. Returns `None` if the job never continues on another server.
-    pub async fn read_until(&self) -> Result<Option<Position>> {
+    pub(crate) async fn read_until(&self) -> Result<Option<Position>> {
         if !self.plan()?.can_fail_over() || self.job.spec.reload.is_some() {
             return Ok(None);
         }
@@ -173,7 +173,7 @@ impl TaskContext {
     }
 
     /// Returns the plan of one table.
-    pub fn table(&self, no: TableNo) -> Result<TablePlan> {
+    pub(crate) fn table(&self, no: TableNo) -> Result<TablePlan> {
         let missing = || {
             Error::permanent(
                 Code::Internal,
@@ -187,13 +187,13 @@ impl TaskContext {
     }
 
     /// Returns a handle for checking that this work unit's lease is still valid.
-    pub fn lease_check(&self) -> LeaseCheck {
+    pub(crate) fn lease_check(&self) -> LeaseCheck {
         self.shared.lease_validity.check_for(self.signal.clone())
     }
 
     /// Waits until the job's throttle allows the next batch. Call it once per batch, with the
     /// working time since the previous call.
-    pub async fn wait_for_throttle(
+    pub(crate) async fn wait_for_throttle(
         &self,
         worked: Duration,
         sides: &[MonitoredSide],
@@ -205,7 +205,7 @@ impl TaskContext {
     }
 
     /// Returns the transaction id of this work unit. Fails if the unit is not a partition.
-    pub fn txn(&self) -> Result<TxnId> {
+    pub(crate) fn txn(&self) -> Result<TxnId> {
         match self.lease.unit {
             WorkUnit::Partition(partition) => Ok(TxnId {
                 job: self.job.uid.clone(),
@@ -221,7 +221,7 @@ impl TaskContext {
     }
 
     /// Runs a DDL task on the target with the plan's tables and objects.
-    pub async fn run_ddl(&self, kind: TaskKind) -> Result<TaskResult> {
+    pub(crate) async fn run_ddl(&self, kind: TaskKind) -> Result<TaskResult> {
         let plan = self.plan()?;
         let tables = plan.tables.iter().map(TablePlan::definitions).collect();
         self.run_ddl_with(kind, tables, plan.objects.clone()).await
@@ -229,7 +229,7 @@ impl TaskContext {
 
     /// Runs a DDL task on the target with the given tables and objects, which may be newer than the
     /// plan's.
-    pub async fn run_ddl_with(
+    pub(crate) async fn run_ddl_with(
         &self,
         kind: TaskKind,
         tables: Vec<TablePlan>,
@@ -244,7 +244,7 @@ impl TaskContext {
     }
 
     /// Builds the connector request for a DDL task.
-    pub fn ddl_request(
+    pub(crate) fn ddl_request(
         &self,
         kind: TaskKind,
         tables: Vec<TablePlan>,
@@ -270,13 +270,17 @@ impl TaskContext {
     }
 
     /// Reports the prepared transaction (`PrepareAck`) while the work unit keeps running.
-    pub async fn report_prepared(&self, loads: Vec<LoadSummary>, read_until: Option<Position>) {
+    pub(crate) async fn report_prepared(
+        &self,
+        loads: Vec<LoadSummary>,
+        read_until: Option<Position>,
+    ) {
         let outcome = WorkUnitOutcome::prepared(loads, read_until);
         // Sending fails only if the whole worker has stopped.
         let _ = self.prepared.send((self.lease, outcome)).await;
     }
 
-    pub fn committed(epoch: Epoch) -> UnitExit {
+    pub(crate) fn committed(epoch: Epoch) -> UnitExit {
         UnitExit::Report(WorkUnitOutcome::Committed(epoch))
     }
 }

@@ -40,7 +40,7 @@ static UNIT_RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
 });
 
 /// The function that runs one work unit. Tests replace it with a stub.
-pub type RunUnit = fn(UnitInput) -> BoxFuture<'static, UnitExit>;
+pub(crate) type RunUnit = fn(UnitInput) -> BoxFuture<'static, UnitExit>;
 
 /// A work unit that is running, or whose outcome the leader has not processed yet.
 struct TrackedUnit {
@@ -87,7 +87,7 @@ impl RevokedLeases {
 }
 
 /// Manages all work units of this worker.
-pub struct UnitRunner {
+pub(crate) struct UnitRunner {
     units: BTreeMap<Lease, TrackedUnit>,
     history: RevokedLeases,
     tasks: JoinSet<UnitExit>,
@@ -101,7 +101,7 @@ pub struct UnitRunner {
 }
 
 impl UnitRunner {
-    pub fn new(shared: Arc<WorkerServices>, run: RunUnit) -> UnitRunner {
+    pub(crate) fn new(shared: Arc<WorkerServices>, run: RunUnit) -> UnitRunner {
         let (prepared_sender, prepared) = mpsc::channel(limits::PREPARED_QUEUE);
         UnitRunner {
             units: BTreeMap::new(),
@@ -118,7 +118,7 @@ impl UnitRunner {
 
     /// Starts, stops and commits work units to match the complete list of directives. Returns true
     /// if there is a new outcome to report.
-    pub fn apply_directives(&mut self, directives: Vec<Directive>) -> bool {
+    pub(crate) fn apply_directives(&mut self, directives: Vec<Directive>) -> bool {
         let commits: BTreeSet<Lease> = directives
             .iter()
             .filter(|directive| directive.order == WorkOrder::Commit)
@@ -222,7 +222,7 @@ impl UnitRunner {
     }
 
     /// Stops all work units. Their outcomes are kept for the next leader.
-    pub fn stop_all(&mut self, stop: UnitStopReason) {
+    pub(crate) fn stop_all(&mut self, stop: UnitStopReason) {
         for unit in self.units.values_mut().filter(|unit| unit.running) {
             signal_stop(unit, stop);
         }
@@ -230,7 +230,7 @@ impl UnitRunner {
     }
 
     /// Checks the cluster's jobs against the policy, and stops the work that has lost a rule.
-    pub fn enforce_policy(&mut self, jobs: &BTreeMap<JobId, JobResources>) {
+    pub(crate) fn enforce_policy(&mut self, jobs: &BTreeMap<JobId, JobResources>) {
         // The workers in a coordinator's process are all alike and have no policy.
         if self.shared.contexts.local_plans.get().is_some() {
             return;
@@ -247,12 +247,12 @@ impl UnitRunner {
     }
 
     /// Stops accepting work. Work units assigned from now on are released immediately.
-    pub fn close(&mut self) {
+    pub(crate) fn close(&mut self) {
         self.closed = true;
     }
 
     /// Waits until a work unit prepares its transaction or finishes. Cancel safe.
-    pub async fn next_event(&mut self) {
+    pub(crate) async fn next_event(&mut self) {
         // The order matters: a unit reports that it is prepared before it finishes.
         tokio::select! {
             biased;
@@ -300,22 +300,22 @@ impl UnitRunner {
         }
     }
 
-    pub fn running(&self) -> Vec<Lease> {
+    pub(crate) fn running(&self) -> Vec<Lease> {
         let running = self.units.iter().filter(|(_, unit)| unit.running);
         running.map(|(lease, _)| *lease).collect()
     }
 
     /// Returns whether no work unit is running.
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.tasks.is_empty()
     }
 
     /// Returns whether no work unit is running and the leader has processed all outcomes.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.units.is_empty()
     }
 
-    pub fn acks(&self) -> Vec<Ack> {
+    pub(crate) fn acks(&self) -> Vec<Ack> {
         let acks = self.units.iter().filter_map(|(lease, unit)| {
             Some(Ack {
                 lease: *lease,
@@ -325,7 +325,7 @@ impl UnitRunner {
         acks.collect()
     }
 
-    pub fn progress(&self) -> Vec<UnitProgress> {
+    pub(crate) fn progress(&self) -> Vec<UnitProgress> {
         let running = self.units.iter().filter(|(_, unit)| unit.running);
         running
             .map(|(lease, unit)| unit.meter.progress(*lease))
@@ -333,7 +333,7 @@ impl UnitRunner {
     }
 
     /// Returns one page of the counts of each CDC task, or all counts of a task that has ended.
-    pub fn table_counts(&self) -> Vec<(JobId, TableCounts)> {
+    pub(crate) fn table_counts(&self) -> Vec<(JobId, TableCounts)> {
         const PAGE_TABLES: usize = 128;
         let pages = self.units.iter().filter_map(|(lease, unit)| {
             let limit = if unit.running {
@@ -346,14 +346,14 @@ impl UnitRunner {
         pages.collect()
     }
 
-    pub fn index_builds(&self) -> Vec<(Lease, IndexProgress)> {
+    pub(crate) fn index_builds(&self) -> Vec<(Lease, IndexProgress)> {
         let units = self.units.iter();
         units
             .filter_map(|(lease, unit)| Some((*lease, unit.meter.index_progress()?)))
             .collect()
     }
 
-    pub fn shard_warnings(&self) -> Vec<(JobId, String)> {
+    pub(crate) fn shard_warnings(&self) -> Vec<(JobId, String)> {
         let units = self.units.iter();
         units
             .filter_map(|(lease, unit)| Some((lease.job, unit.meter.shard_warning()?)))
@@ -361,7 +361,7 @@ impl UnitRunner {
     }
 
     /// Returns the unique id of each job that has a work unit on this worker.
-    pub fn jobs(&self) -> BTreeMap<JobId, JobUid> {
+    pub(crate) fn jobs(&self) -> BTreeMap<JobId, JobUid> {
         let jobs = self
             .units
             .iter()
@@ -370,7 +370,7 @@ impl UnitRunner {
     }
 
     /// Aborts all work units that are still running.
-    pub async fn abort_all(&mut self) {
+    pub(crate) async fn abort_all(&mut self) {
         self.tasks.shutdown().await;
     }
 }

@@ -8,7 +8,7 @@ use common::row::batch::RowBatch;
 const NULL: u32 = u32::MAX;
 
 /// Returns the number of bytes written.
-pub fn write_cells<'a>(
+pub(crate) fn write_cells<'a>(
     file: &mut impl Write,
     cells: impl Iterator<Item = Option<&'a [u8]>>,
 ) -> io::Result<u64> {
@@ -24,7 +24,7 @@ pub fn write_cells<'a>(
 }
 
 /// Moves the first row of `bytes` to `batch`.
-pub fn read_row(bytes: &mut &[u8], batch: &mut RowBatch) -> io::Result<()> {
+pub(crate) fn read_row(bytes: &mut &[u8], batch: &mut RowBatch) -> io::Result<()> {
     let truncated = io::ErrorKind::UnexpectedEof;
     if batch.columns() == 0 {
         batch.push_bare_row();

@@ -11,7 +11,7 @@ use crate::runtime::loaded_job::PlanScope;
 
 /// Returns the scope of a work unit. A unit with [`PlanScope::Tables`] that turns out to need other
 /// tables calls `TaskContext::whole_plan`.
-pub fn for_order(order: &WorkOrder) -> PlanScope {
+pub(crate) fn for_order(order: &WorkOrder) -> PlanScope {
     match order {
         WorkOrder::Prepare { spec, .. } => PlanScope::Tables([spec.table].into()),
         WorkOrder::PrepareGroup { specs, .. } => {

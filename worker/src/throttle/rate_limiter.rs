@@ -52,7 +52,7 @@ pub struct JobThrottles(Mutex<BTreeMap<JobId, Arc<JobRateLimiter>>>);
 
 /// The throttle of one job, shared by its work units on this worker.
 #[derive(Debug)]
-pub struct JobRateLimiter {
+pub(crate) struct JobRateLimiter {
     limits: watch::Sender<LatestLimits>,
     /// The token buckets of source and target, indexed by [`MonitoredSide`].
     buckets: Mutex<[TokenBucket; 2]>,
@@ -105,12 +105,12 @@ impl JobThrottles {
         });
     }
 
-    pub fn for_job(&self, job: JobId) -> Arc<JobRateLimiter> {
+    pub(crate) fn for_job(&self, job: JobId) -> Arc<JobRateLimiter> {
         Arc::clone(lock_unpoisoned(&self.0).entry(job).or_default())
     }
 
     /// Returns the limits currently enforced for each job, for the report to the leader.
-    pub fn applied_limits(&self, fresh: &LeaseValidity) -> Vec<HeldShare> {
+    pub(crate) fn applied_limits(&self, fresh: &LeaseValidity) -> Vec<HeldShare> {
         let holds = fresh.acknowledged_within(Duration::from_millis(SHARE_VALIDITY_MS));
         let jobs = lock_unpoisoned(&self.0);
         let held = jobs.values().filter_map(|job| {
@@ -204,7 +204,7 @@ fn throttled_batch_bytes(pace: &WorkerAllowance, row_bytes: u64, batch_time: Dur
 
 /// Applies a job's throttle limits to one work unit.
 #[derive(Debug)]
-pub struct UnitThrottle {
+pub(crate) struct UnitThrottle {
     job: Arc<JobRateLimiter>,
     policy: ThrottleClass,
     /// Working time for which the work unit has not slept yet.
@@ -220,7 +220,7 @@ pub struct UnitThrottle {
 }
 
 impl UnitThrottle {
-    pub fn new(job: Arc<JobRateLimiter>, obeys: ThrottleClass) -> UnitThrottle {
+    pub(crate) fn new(job: Arc<JobRateLimiter>, obeys: ThrottleClass) -> UnitThrottle {
         let pace = UnitThrottle {
             job,
             policy: obeys,
@@ -237,7 +237,7 @@ impl UnitThrottle {
 
     /// Creates a throttle that waits through pauses of any length, for a work unit that keeps no
     /// transaction open between batches.
-    pub fn without_pause_limit(job: Arc<JobRateLimiter>) -> UnitThrottle {
+    pub(crate) fn without_pause_limit(job: Arc<JobRateLimiter>) -> UnitThrottle {
         UnitThrottle {
             max_pause: Duration::MAX,
             ..UnitThrottle::new(job, ThrottleClass::AsWork)
@@ -258,14 +258,14 @@ impl UnitThrottle {
     }
 
     /// Records filtered rows, which are charged to the source's rate limit with the next batch.
-    pub fn record_filtered(&self, rows: u64, bytes: u64) {
+    pub(crate) fn record_filtered(&self, rows: u64, bytes: u64) {
         let mut left_out = lock_unpoisoned(&self.filtered);
         *left_out = (left_out.0 + rows, left_out.1 + bytes);
     }
 
     /// Waits until throttling allows the next batch. Call it once per batch, with the working time
     /// since the previous call. Cancel safe.
-    pub async fn wait(
+    pub(crate) async fn wait(
         &self,
         validity: &LeaseValidity,
         worked: Duration,
@@ -365,7 +365,7 @@ impl UnitThrottle {
     }
 
     /// Completes when the work unit has been paused for so long that it must release its lease.
-    pub async fn pause_expired(&self) {
+    pub(crate) async fn pause_expired(&self) {
         let mut back = self.release.subscribe();
         if back.wait_for(|back| *back).await.is_err() {
             std::future::pending().await

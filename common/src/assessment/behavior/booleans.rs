@@ -13,7 +13,7 @@ use crate::schema::{CanonicalType as T, ColumnDefault};
 use crate::spec::job::JobSpec;
 
 /// Decides for booleans that are stored as 0 and 1. Other columns of the same type are exceptions.
-pub fn numbers(spec: &JobSpec, plan: &Plan, scanned: &Scanned) -> Option<Decision> {
+pub(super) fn numbers(spec: &JobSpec, plan: &Plan, scanned: &Scanned) -> Option<Decision> {
     let (to, columns) = candidates(spec, plan)?;
     let linked = foreign_key_columns(plan);
     let (fit, mut others): (Vec<_>, Vec<_>) = columns.into_iter().partition(|it| {
@@ -67,7 +67,7 @@ pub fn numbers(spec: &JobSpec, plan: &Plan, scanned: &Scanned) -> Option<Decisio
 }
 
 /// Decides for booleans that are stored as words, such as `t` and `f`.
-pub fn words(spec: &JobSpec, plan: &Plan, scanned: &Scanned) -> Option<Decision> {
+pub(super) fn words(spec: &JobSpec, plan: &Plan, scanned: &Scanned) -> Option<Decision> {
     let (to, mut columns) = candidates(spec, plan)?;
     columns
         .retain(|it| matches!(it.source.canonical, T::Text { .. }) && holds_booleans(it, scanned));

@@ -10,18 +10,18 @@ use crate::schema::Column;
 
 /// A copied or generated column that both sides have.
 #[derive(Clone, Copy)]
-pub struct ColumnPair<'a> {
+pub(crate) struct ColumnPair<'a> {
     pub table: &'a TablePlan,
     pub source: &'a Column,
     pub target: &'a Column,
 }
 
 impl<'a> ColumnPair<'a> {
-    pub fn in_plan(plan: &'a Plan) -> impl Iterator<Item = ColumnPair<'a>> {
+    pub(crate) fn in_plan(plan: &'a Plan) -> impl Iterator<Item = ColumnPair<'a>> {
         plan.tables.iter().flat_map(Self::in_table)
     }
 
-    pub fn in_table(table: &'a TablePlan) -> impl Iterator<Item = ColumnPair<'a>> {
+    pub(crate) fn in_table(table: &'a TablePlan) -> impl Iterator<Item = ColumnPair<'a>> {
         let pairs = table.rows().columns.iter().zip(&table.target.columns);
         pairs.filter_map(move |(row, target)| {
             let source = table.source_column(row)?;
@@ -34,11 +34,11 @@ impl<'a> ColumnPair<'a> {
     }
 
     /// Returns `table.column` with the source's names.
-    pub fn name(&self) -> String {
+    pub(crate) fn name(&self) -> String {
         format!("{}.{}", self.table.source.full_name(), self.source.name)
     }
 
-    pub fn verdict(&self) -> Option<&'a ColumnVerdict> {
+    pub(crate) fn verdict(&self) -> Option<&'a ColumnVerdict> {
         self.table
             .columns
             .iter()
@@ -47,7 +47,7 @@ impl<'a> ColumnPair<'a> {
 }
 
 /// Returns the names of the columns that satisfy `applies`.
-pub fn column_names(plan: &Plan, applies: impl Fn(&ColumnPair<'_>) -> bool) -> Vec<String> {
+pub(crate) fn column_names(plan: &Plan, applies: impl Fn(&ColumnPair<'_>) -> bool) -> Vec<String> {
     ColumnPair::in_plan(plan)
         .filter(|it| applies(it))
         .map(|it| it.name())
@@ -55,7 +55,7 @@ pub fn column_names(plan: &Plan, applies: impl Fn(&ColumnPair<'_>) -> bool) -> V
 }
 
 /// Returns job-wide casts for the types of `columns`, which also cover columns that are added later.
-pub fn casts_by_type(columns: &[ColumnPair<'_>], to: &str) -> Vec<JobSetting> {
+pub(crate) fn casts_by_type(columns: &[ColumnPair<'_>], to: &str) -> Vec<JobSetting> {
     let types = columns
         .iter()
         .map(|it| escape(&it.source.native_type.to_lowercase()));

@@ -20,7 +20,7 @@ use crate::spec::job::{FollowMode, JobSpec};
 use crate::sql::translate::{Purpose, Server, Translator};
 
 /// Returns the titles of the omitted constraints, and of the omitted objects that applications use.
-pub fn omitted_definitions(plan: &Plan) -> BTreeSet<String> {
+pub(crate) fn omitted_definitions(plan: &Plan) -> BTreeSet<String> {
     let is_noticed = |item: &&Item| match item.disposition {
         Disposition::Omitted {
             reason,
@@ -79,7 +79,7 @@ fn definitions_with_caveats(spec: &JobSpec, plan: &Plan) -> Vec<String> {
 }
 
 /// Returns what remains different in `plan`, which has all active settings.
-pub fn remaining_differences(spec: &JobSpec, plan: &Plan) -> Vec<Decision> {
+pub(crate) fn remaining_differences(spec: &JobSpec, plan: &Plan) -> Vec<Decision> {
     let generated = column_names(plan, |it| it.verdict().is_some_and(|it| it.generated));
     let mut obstacles = failback_obstacles(spec, plan);
     // Only a job knows which rows of a shared table it claims.
@@ -174,7 +174,7 @@ fn replica_identity(spec: &JobSpec, plan: &Plan) -> Option<Decision> {
 }
 
 /// Asks for the omissions without whose acceptance the job is refused.
-pub fn unaccepted_omissions(spec: &JobSpec, plan: &Plan) -> Vec<Decision> {
+pub(crate) fn unaccepted_omissions(spec: &JobSpec, plan: &Plan) -> Vec<Decision> {
     let inventory = plan.inventory();
     if inventory.require_acceptance(spec).is_ok() {
         return Vec::new();

@@ -13,16 +13,16 @@ use crate::schema::{CanonicalType as T, Column, Engine, TableSchema};
 use crate::verify::TableVerdict;
 
 /// The result of the scan of each source table, by name.
-pub type Scanned = BTreeMap<String, TableVerdict>;
+pub(crate) type Scanned = BTreeMap<String, TableVerdict>;
 
 /// Returns whether the scan found no value against another type for a source column.
-pub fn is_unopposed(scanned: &Scanned, table: &TablePlan, column: &str) -> bool {
+pub(crate) fn is_unopposed(scanned: &Scanned, table: &TablePlan, column: &str) -> bool {
     let found = scanned.get(&table.source.full_name());
     found.is_none_or(|it| it.problems.iter().all(|it| it.column != column))
 }
 
 /// Returns the type in which `engine` stores booleans, in lower case.
-pub fn boolean_type(engine: Engine) -> Option<String> {
+pub(crate) fn boolean_type(engine: Engine) -> Option<String> {
     let column = Column::new("", "", T::Bool);
     let (_, name) = engine
         .dialect()
@@ -31,7 +31,7 @@ pub fn boolean_type(engine: Engine) -> Option<String> {
 }
 
 /// Returns the columns that the source declares as booleans, and that get another type.
-pub fn lost_booleans<'a>(plan: &Plan, table: &'a TablePlan) -> Vec<ColumnPair<'a>> {
+pub(crate) fn lost_booleans<'a>(plan: &Plan, table: &'a TablePlan) -> Vec<ColumnPair<'a>> {
     let names = Vec::from_iter(Engine::ALL.iter().filter_map(|it| boolean_type(*it)));
     let is_declared = |column: &Column| {
         let native = column.native_type.to_lowercase();
@@ -47,7 +47,7 @@ pub fn lost_booleans<'a>(plan: &Plan, table: &'a TablePlan) -> Vec<ColumnPair<'a
 type ValueTest = fn(&[u8]) -> bool;
 
 /// Returns the test for the values of `column` that can become booleans.
-pub fn boolean_test(column: &Column) -> ValueTest {
+pub(crate) fn boolean_test(column: &Column) -> ValueTest {
     match column.canonical {
         T::Text { .. } => |cell| Conversion::WordToBoolean.apply(cell).is_some(),
         _ => |cell| matches!(cell, b"0" | b"1"),
@@ -62,14 +62,14 @@ fn has_only_ascii_capitals(cell: &[u8]) -> bool {
 }
 
 /// The tests of one range's columns.
-pub struct Evidence {
+pub(crate) struct Evidence {
     /// The position and name of each source column whose values have all passed its test.
     watched: Vec<(usize, String, ValueTest)>,
     opposed: Vec<String>,
 }
 
 impl Evidence {
-    pub fn new(plan: &Plan, table: &TablePlan) -> Evidence {
+    pub(crate) fn new(plan: &Plan, table: &TablePlan) -> Evidence {
         let mut watched = Vec::new();
         let mut watch = |name: &str, test: ValueTest| {
             let index = table.source.copied_columns().position(|it| it.name == name);
@@ -90,7 +90,7 @@ impl Evidence {
     }
 
     /// Tests a source row in canonical form.
-    pub fn observe(&mut self, cells: &[Option<&[u8]>]) {
+    pub(crate) fn observe(&mut self, cells: &[Option<&[u8]>]) {
         self.watched.retain(|(index, name, test)| {
             let passes = cells[*index].is_none_or(*test);
             if !passes {
@@ -100,7 +100,7 @@ impl Evidence {
         });
     }
 
-    pub fn finish(self) -> Vec<ColumnProblems> {
+    pub(crate) fn finish(self) -> Vec<ColumnProblems> {
         let entry = |column| ColumnProblems {
             column,
             ..ColumnProblems::default()

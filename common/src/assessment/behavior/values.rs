@@ -17,7 +17,11 @@ use crate::spec::job::JobSpec;
 const UTC: &str = "UTC";
 
 /// Asks for the time zone of the values that have one on only one side.
-pub fn time_zone(spec: &JobSpec, plan: &Plan, source_zone: Option<&str>) -> Option<Decision> {
+pub(super) fn time_zone(
+    spec: &JobSpec,
+    plan: &Plan,
+    source_zone: Option<&str>,
+) -> Option<Decision> {
     let (from, to, mut names) = (plan.source.engine, plan.target.engine, Vec::new());
     for table in &plan.tables {
         let rows = table.unconverted_rows();
@@ -64,7 +68,7 @@ fn parse_server_zone(name: &str) -> Option<Zone> {
 }
 
 /// Names the columns that a server fills or displays in its own time zone, unless that is UTC.
-pub fn session_time_zone(plan: &Plan, zone: &str) -> Option<Decision> {
+pub(crate) fn session_time_zone(plan: &Plan, zone: &str) -> Option<Decision> {
     if plan.source.engine == plan.target.engine
         || parse_server_zone(zone).is_some_and(|it| it.is_utc())
     {
@@ -82,7 +86,7 @@ pub fn session_time_zone(plan: &Plan, zone: &str) -> Option<Decision> {
 }
 
 /// Decides for the columns that ignore case only on the source. Those in unique keys are first.
-pub fn letter_case(spec: &JobSpec, plan: &Plan, scanned: &Scanned) -> Option<Decision> {
+pub(crate) fn letter_case(spec: &JobSpec, plan: &Plan, scanned: &Scanned) -> Option<Decision> {
     let (mut keys, mut others, mut opposed) = (Vec::new(), Vec::new(), Vec::new());
     for table in &plan.tables {
         for lost in lost_columns(plan, table) {
@@ -130,7 +134,7 @@ pub fn letter_case(spec: &JobSpec, plan: &Plan, scanned: &Scanned) -> Option<Dec
 }
 
 /// Decides for single-precision numbers that the target stores in double precision.
-pub fn float_digits(plan: &Plan) -> Option<Decision> {
+pub(crate) fn float_digits(plan: &Plan) -> Option<Decision> {
     let columns = Vec::from_iter(ColumnPair::in_plan(plan).filter(|it| {
         it.source.canonical == T::Float32
             && matches!(
@@ -150,7 +154,7 @@ pub fn float_digits(plan: &Plan) -> Option<Decision> {
 }
 
 /// Names the columns that keep fewer fractional digits on the target.
-pub fn precision(plan: &Plan) -> Option<Decision> {
+pub(super) fn precision(plan: &Plan) -> Option<Decision> {
     let digits = |canonical: &T| match *canonical {
         T::DateTime { fraction } | T::Timestamp { fraction } | T::Time { fraction } => {
             Some(u16::from(fraction))
@@ -172,7 +176,7 @@ pub fn precision(plan: &Plan) -> Option<Decision> {
 }
 
 /// Offers the JSON type that has operators, which some frameworks expect.
-pub fn json_type(spec: &JobSpec, plan: &Plan) -> Option<Decision> {
+pub(crate) fn json_type(spec: &JobSpec, plan: &Plan) -> Option<Decision> {
     let values = plan.target.engine.dialect().values();
     let is_translated = spec.makes_tables() && plan.source.engine != plan.target.engine;
     let to = values.decoded_json_cast().filter(|_| is_translated)?;
@@ -197,7 +201,7 @@ pub fn json_type(spec: &JobSpec, plan: &Plan) -> Option<Decision> {
 }
 
 /// Names the columns that ignore case only on the target.
-pub fn added_case_folding(plan: &Plan) -> Option<Decision> {
+pub(crate) fn added_case_folding(plan: &Plan) -> Option<Decision> {
     let [from, to] = [&plan.source, &plan.target].map(|it| it.engine.dialect());
     let names = column_names(plan, |it| {
         is_text(it)
@@ -216,7 +220,7 @@ pub fn added_case_folding(plan: &Plan) -> Option<Decision> {
 }
 
 /// A dynamically typed source ignores case in every LIKE, whatever the column's collation.
-pub fn like_patterns(plan: &Plan) -> Option<Decision> {
+pub(crate) fn like_patterns(plan: &Plan) -> Option<Decision> {
     let (from, to) = (plan.source.engine, plan.target.engine);
     let differs = from != to && from.facts().takes_any_value;
     let names = column_names(plan, |it| {
@@ -233,7 +237,7 @@ fn is_text(column: &ColumnPair<'_>) -> bool {
 }
 
 /// Names the columns for which a dynamically typed source's values have overruled the declared type.
-pub fn declared_types(spec: &JobSpec, plan: &Plan, scanned: &Scanned) -> Option<Decision> {
+pub(crate) fn declared_types(spec: &JobSpec, plan: &Plan, scanned: &Scanned) -> Option<Decision> {
     let engine = plan.source.engine;
     if !spec.makes_tables() || !engine.facts().takes_any_value || engine == plan.target.engine {
         return None;

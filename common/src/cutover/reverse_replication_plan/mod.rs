@@ -80,7 +80,7 @@ fn is_same_engine(plan: &Plan) -> bool {
 
 /// Returns a failed check that lists the rules and casts that cannot be inverted, or `None` if
 /// there are none.
-pub fn check_irreversible(plan: &Plan) -> Option<Check> {
+pub(crate) fn check_irreversible(plan: &Plan) -> Option<Check> {
     let changes = plan
         .tables
         .iter()
@@ -90,7 +90,7 @@ pub fn check_irreversible(plan: &Plan) -> Option<Check> {
 
 /// Describes the rules, casts and conversions that prevent failback. A table that was excluded after
 /// planning has none.
-pub fn failback_obstacles(spec: &JobSpec, plan: &Plan) -> Vec<String> {
+pub(crate) fn failback_obstacles(spec: &JobSpec, plan: &Plan) -> Vec<String> {
     let mut obstacles = Vec::new();
     for table in &plan.tables {
         let changes = irreversible_changes(table, plan);

@@ -7,7 +7,7 @@ use crate::schema::{CanonicalType, Engine};
 use crate::spec::job::Endpoint;
 
 /// Returns a job that renames a table and its auto-increment column.
-pub fn renaming_job(from: Engine, to: Engine) -> JobSpec {
+pub(crate) fn renaming_job(from: Engine, to: Engine) -> JobSpec {
     let mut spec = plain_job(from, to);
     spec.rules = vec![TableRule {
         table: "customer".to_owned(),
@@ -109,7 +109,7 @@ fn plan_with_columns(spec: &JobSpec, more: Vec<Column>) -> Plan {
     plan::build_plan(catalog, spec, 0, 1).expect("planning succeeds")
 }
 
-pub fn customer_plan(spec: &JobSpec) -> Plan {
+pub(crate) fn customer_plan(spec: &JobSpec) -> Plan {
     plan_with_columns(spec, Vec::new())
 }
 

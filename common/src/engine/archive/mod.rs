@@ -62,7 +62,7 @@ pub fn parse_planned_url(url: &str) -> Option<PlannedArchive<'_>> {
 
 /// Appends the engine, version, schema and backup in `facts` to an archive URL. Other URLs are
 /// returned unchanged.
-pub fn to_planned_url(url: &str, facts: &EndpointFacts) -> String {
+pub(crate) fn to_planned_url(url: &str, facts: &EndpointFacts) -> String {
     let Some(backup) = &facts.archive else {
         return url.to_owned();
     };
@@ -72,7 +72,7 @@ pub fn to_planned_url(url: &str, facts: &EndpointFacts) -> String {
 }
 
 /// Returns the URL of an archive that will receive tables of `engine`.
-pub fn url_for_engine(url: &str, engine: Engine) -> String {
+pub(crate) fn url_for_engine(url: &str, engine: Engine) -> String {
     with_fragment(url, engine, "", "")
 }
 

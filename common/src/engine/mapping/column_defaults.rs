@@ -12,7 +12,7 @@ use crate::schema::{CanonicalType, Column, ColumnDefault, Engine, Omission, Tabl
 use crate::sql::translate::{Purpose, TimeZones};
 
 /// Maps the defaults of a table whose columns have their target types.
-pub fn map_defaults(
+pub(crate) fn map_defaults(
     source: &TableSchema,
     table: &mut TableSchema,
     context: &MappingContext<'_>,
@@ -142,7 +142,7 @@ fn convert_constant(
 }
 
 /// Makes an integer primary key auto-increment if its default reads a sequence that it does not own.
-pub fn replace_sequence_default(
+pub(crate) fn replace_sequence_default(
     table: &mut TableSchema,
     context: &MappingContext<'_>,
     mapping: &mut MappingDiagnostics,
@@ -180,7 +180,11 @@ fn is_null(text: &str) -> bool {
 /// Returns the literal in a form that the target accepts, or `None` if it is not a valid value of
 /// the type. The source may never have checked this: SQLite accepts any default, and PostgreSQL
 /// converts it only for each row.
-pub fn convert_literal(text: &str, canonical: &CanonicalType, to: &EngineFacts) -> Option<String> {
+pub(crate) fn convert_literal(
+    text: &str,
+    canonical: &CanonicalType,
+    to: &EngineFacts,
+) -> Option<String> {
     use CanonicalType as T;
     let within = |(min, max): (i128, i128)| {
         let number = parse_integer(text).filter(|number| (min..=max).contains(number));

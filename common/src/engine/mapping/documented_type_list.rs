@@ -5,52 +5,52 @@ use crate::schema::{CanonicalType, Engine};
 
 /// A native type name and its canonical type.
 #[derive(Clone, Debug)]
-pub struct TypeEntry {
+pub(crate) struct TypeEntry {
     pub native: &'static str,
     pub canonical: CanonicalType,
 }
 
 /// Returns all data types of an engine, with related types adjacent.
-pub fn engine_types(engine: Engine) -> Vec<TypeEntry> {
+pub(crate) fn engine_types(engine: Engine) -> Vec<TypeEntry> {
     let entries = engine.dialect().catalogue();
     let entry = |(native, canonical)| TypeEntry { native, canonical };
     entries.into_iter().map(entry).collect()
 }
 
-pub type TypeEntries = Vec<(&'static str, CanonicalType)>;
+pub(crate) type TypeEntries = Vec<(&'static str, CanonicalType)>;
 
-pub const TEXT: CanonicalType = CanonicalType::Text { max_chars: None };
-pub const BYTES: CanonicalType = CanonicalType::Bytes { max_len: None };
+pub(crate) const TEXT: CanonicalType = CanonicalType::Text { max_chars: None };
+pub(crate) const BYTES: CanonicalType = CanonicalType::Bytes { max_len: None };
 
-pub fn int(bits: u8) -> CanonicalType {
+pub(crate) fn int(bits: u8) -> CanonicalType {
     CanonicalType::Int {
         bits,
         unsigned: false,
     }
 }
 
-pub fn unsigned(bits: u8) -> CanonicalType {
+pub(crate) fn unsigned(bits: u8) -> CanonicalType {
     CanonicalType::Int {
         bits,
         unsigned: true,
     }
 }
 
-pub fn decimal(precision: u16, scale: u16) -> CanonicalType {
+pub(crate) fn decimal(precision: u16, scale: u16) -> CanonicalType {
     CanonicalType::Decimal { precision, scale }
 }
 
-pub fn chars(max: u32) -> CanonicalType {
+pub(crate) fn chars(max: u32) -> CanonicalType {
     CanonicalType::Text {
         max_chars: Some(max),
     }
 }
 
-pub fn binary(max: u32) -> CanonicalType {
+pub(crate) fn binary(max: u32) -> CanonicalType {
     CanonicalType::Bytes { max_len: Some(max) }
 }
 
 /// Returns example values for an ENUM or SET type.
-pub fn example_enum_values() -> Vec<String> {
+pub(crate) fn example_enum_values() -> Vec<String> {
     vec!["a".to_owned(), "b".to_owned()]
 }

@@ -10,7 +10,7 @@ type ColumnPosition = (usize, usize);
 /// Aligns the numeric types of foreign key columns. If one is an integer and the other a decimal,
 /// the referencing column takes the referenced column's type. With `same_width`, two integer columns
 /// both take the wider type.
-pub fn align_foreign_key_types(tables: &mut [TableSchema], same_width: bool) {
+pub(crate) fn align_foreign_key_types(tables: &mut [TableSchema], same_width: bool) {
     let pairs = foreign_key_column_pairs(tables);
     // Type changes propagate along chains of keys, by at least one pair per pass.
     for _ in 0..=pairs.len() {

@@ -29,14 +29,14 @@ impl<'a> ReferencingTables<'a> {
 }
 
 /// Returns whether the column is part of the primary key or of a unique index.
-pub fn is_in_unique_key(table: &TableSchema, name: &str) -> bool {
+pub(crate) fn is_in_unique_key(table: &TableSchema, name: &str) -> bool {
     let mut unique = table.indexes.iter().filter(|index| index.unique);
     table.primary_key.iter().any(|key| key == name)
         || unique.any(|index| index.columns.iter().any(|part| part.name == name))
 }
 
 /// Makes the primary key columns NOT NULL. Only SQLite allows NULL in them.
-pub fn set_primary_key_not_null(
+pub(crate) fn set_primary_key_not_null(
     source: &TableSchema,
     table: &mut TableSchema,
     context: &MappingContext<'_>,
@@ -57,7 +57,7 @@ pub fn set_primary_key_not_null(
 }
 
 /// Adds notes where the source's collation treats strings as equal that the target distinguishes.
-pub fn note_collations(
+pub(crate) fn note_collations(
     source: &TableSchema,
     table: &TableSchema,
     from: Engine,
@@ -90,7 +90,7 @@ pub fn note_collations(
 }
 
 /// Omits the indexes that only native DDL describes.
-pub fn drop_special_indexes(
+pub(crate) fn drop_special_indexes(
     source: &TableSchema,
     table: &mut TableSchema,
     context: &MappingContext<'_>,
@@ -119,7 +119,7 @@ pub fn drop_special_indexes(
 }
 
 /// Converts prefix indexes to indexes on the full column values.
-pub fn drop_prefixes(
+pub(crate) fn drop_prefixes(
     source: &TableSchema,
     table: &mut TableSchema,
     mapping: &mut MappingDiagnostics,
@@ -140,7 +140,11 @@ pub fn drop_prefixes(
 
 /// Adapts foreign keys to what the target supports. Schemas and tables must already have their
 /// target names.
-pub fn map_foreign_keys(tables: &mut [TableSchema], to: Engine, mapping: &mut MappingDiagnostics) {
+pub(crate) fn map_foreign_keys(
+    tables: &mut [TableSchema],
+    to: Engine,
+    mapping: &mut MappingDiagnostics,
+) {
     let all = tables.to_vec();
     let can = &to.facts().keys;
     for table in tables.iter_mut() {
@@ -239,7 +243,7 @@ pub fn unsupported_foreign_key_reason(
 
 /// Returns the index of `name` in `names`, ignoring case but preferring an exact match. SQLite
 /// ignores case, whereas PostgreSQL allows names that differ only in case.
-pub fn resolve_name<'a>(
+pub(crate) fn resolve_name<'a>(
     names: impl Iterator<Item = (usize, &'a String)>,
     name: &str,
 ) -> Option<usize> {
@@ -250,7 +254,7 @@ pub fn resolve_name<'a>(
 }
 
 /// Returns the index of the table that a foreign key references.
-pub fn find_referenced_table(
+pub(crate) fn find_referenced_table(
     tables: &[TableSchema],
     schema: &Option<String>,
     name: &str,

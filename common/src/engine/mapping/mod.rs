@@ -2,6 +2,6 @@
 //! keys to another engine.
 
 pub(crate) mod column_defaults;
-pub mod documented_type_list;
+pub(crate) mod documented_type_list;
 pub(crate) mod foreign_key_types;
 pub mod indexes_and_keys;

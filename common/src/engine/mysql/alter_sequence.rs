@@ -34,7 +34,7 @@ impl<'a> Sequence<'a> {
 }
 
 /// Returns `None` unless both objects are sequences.
-pub fn alter_statements(before: &SchemaObject, now: &SchemaObject) -> Option<Vec<String>> {
+pub(super) fn alter_statements(before: &SchemaObject, now: &SchemaObject) -> Option<Vec<String>> {
     let definition = now.statements.first()?.strip_prefix("CREATE SEQUENCE ")?;
     let name = definition.get(..read_quoted(definition.as_bytes(), false).1)?;
     let (old, new) = (Sequence::parse(before, name)?, Sequence::parse(now, name)?);

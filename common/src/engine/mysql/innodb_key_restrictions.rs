@@ -12,7 +12,8 @@ use crate::schema::{CanonicalType, Column, ForeignKey, Index, IndexColumn, Omiss
 /// foreign keys.
 const INDEXES_MAX: usize = 64;
 /// Index names reserved by the server, in lower case.
-pub const RESERVED_INDEX_NAMES: [&str; 3] = ["primary", "gen_clust_index", "fts_doc_id_index"];
+pub(crate) const RESERVED_INDEX_NAMES: [&str; 3] =
+    ["primary", "gen_clust_index", "fts_doc_id_index"];
 
 fn index_columns_max(is_mariadb: bool) -> usize {
     if is_mariadb { 32 } else { 16 }
@@ -20,7 +21,7 @@ fn index_columns_max(is_mariadb: bool) -> usize {
 
 /// Removes duplicate columns from each index and enforces the column limit. An ordinary index is
 /// truncated; a unique or special index is omitted.
-pub fn limit_index_columns(
+pub(crate) fn limit_index_columns(
     table: &mut TableSchema,
     is_mariadb: bool,
     mapping: &mut MappingDiagnostics,
@@ -52,7 +53,7 @@ pub fn limit_index_columns(
 
 /// Adds an index that starts with the AUTO_INCREMENT column, if there is none. InnoDB requires one;
 /// MyISAM does not.
-pub fn index_auto_increment(table: &mut TableSchema) {
+pub(crate) fn index_auto_increment(table: &mut TableSchema) {
     let counter = table.columns.iter().find(|column| column.auto_increment);
     let Some(name) = counter.map(|column| column.name.clone()) else {
         return;
@@ -76,7 +77,7 @@ pub fn index_auto_increment(table: &mut TableSchema) {
 
 /// Adapts foreign keys from another engine. Tables and columns must already have their target
 /// names.
-pub fn adapt_foreign_keys(
+pub(crate) fn adapt_foreign_keys(
     tables: &mut [TableSchema],
     is_mariadb: bool,
     mapping: &mut MappingDiagnostics,
@@ -98,7 +99,10 @@ pub fn adapt_foreign_keys(
 }
 
 /// Adapts foreign keys from MariaDB to MySQL, which is stricter.
-pub fn adapt_mariadb_foreign_keys(tables: &mut [TableSchema], mapping: &mut MappingDiagnostics) {
+pub(crate) fn adapt_mariadb_foreign_keys(
+    tables: &mut [TableSchema],
+    mapping: &mut MappingDiagnostics,
+) {
     retain_foreign_keys(tables, false, mapping, |key, table, parent| {
         let mut pairs = key.columns.iter().zip(&key.references_columns);
         pairs.find_map(|(one, two)| {

@@ -7,9 +7,9 @@ mod normalize_definitions;
 mod object_syntax;
 mod predicate_syntax;
 mod split_syntax;
-pub mod sql_dialect;
+pub(crate) mod sql_dialect;
 mod storage_engine;
-pub mod table_definitions;
+pub(crate) mod table_definitions;
 mod target_table_mapping;
 mod types;
 mod url_option_translation;
@@ -34,7 +34,7 @@ use crate::schema::log_gap::LogGap;
 use crate::schema::server_identity::ServerInstance;
 use crate::schema::{CanonicalType, Column, EndpointFacts, Omission, SchemaObject, TableSchema};
 
-pub struct MysqlDialect;
+pub(super) struct MysqlDialect;
 
 const FACTS: EngineFacts = EngineFacts {
     title: "MySQL",

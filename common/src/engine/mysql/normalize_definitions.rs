@@ -20,7 +20,7 @@ fn charset_with_default(collation: &str) -> Option<&str> {
 }
 
 /// Rewrites DDL, a type name or a collation name to one of its equivalent forms.
-pub fn normalize_ddl(text: &str) -> String {
+pub(crate) fn normalize_ddl(text: &str) -> String {
     let current = with_current_type_names(text);
     let mut text = current.clone();
     for collation in current.split([' ', '=', ',', '\n']) {
@@ -70,7 +70,7 @@ fn with_current_type_names(text: &str) -> String {
 
 /// Returns whether the statements of two views, triggers or routines are equivalent. MySQL 5.7 prints
 /// the names in a trigger as they were typed, and later versions quote them.
-pub fn is_same_object(left: &str, right: &str) -> bool {
+pub(super) fn is_same_object(left: &str, right: &str) -> bool {
     // The start of a `collation_connection` in hexadecimal: `utf8_` and `utf8mb3_`.
     const OLD_COLLATION: &str = "collation_connection = _utf8mb4 X'757466385F";
     const NEW_COLLATION: &str = "collation_connection = _utf8mb4 X'757466386D62335F";

@@ -2,7 +2,7 @@
 
 use crate::engine::object_syntax::ObjectSyntax;
 
-pub struct MysqlObjectSyntax;
+pub(super) struct MysqlObjectSyntax;
 
 impl ObjectSyntax for MysqlObjectSyntax {
     /// By default a view would run with the privileges of Sterna's account, and stop working when

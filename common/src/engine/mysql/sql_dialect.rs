@@ -14,7 +14,7 @@ use crate::engine::sql_dialect::{
 use crate::engine::type_name_parser::parse_canonical_type;
 use crate::schema::{CanonicalType, Column, Engine, TableSchema};
 
-pub struct MysqlSql;
+pub(crate) struct MysqlSql;
 
 const SEMANTICS: Semantics = Semantics {
     typing: Typing::Coercing,

@@ -15,7 +15,7 @@ const OFF_PAGE_BYTES_MIN: u32 = 256;
 const ROW_BYTES_MAX: u32 = 64_000;
 
 /// Implements `Dialect::plan_storage_engine`.
-pub fn plan_storage_engine(
+pub(crate) fn plan_storage_engine(
     table: &mut TableSchema,
     is_wanted: bool,
     (source, target): (&EndpointFacts, &EndpointFacts),
@@ -61,7 +61,7 @@ pub fn plan_storage_engine(
 
 /// Implements `Dialect::loading_definition`. Lengthens short string columns, the longest first, so that
 /// InnoDB can move their values off the page.
-pub fn loading_definition(table: &TableSchema) -> Option<TableSchema> {
+pub(super) fn loading_definition(table: &TableSchema) -> Option<TableSchema> {
     if !table.keeps_storage_engine() {
         return None;
     }

@@ -8,7 +8,7 @@ use crate::engine::table_definitions::{
 use crate::engine::type_name_parser::ParsedTypeName;
 use crate::schema::{CanonicalType, Column, Engine, TableSchema};
 
-pub struct MysqlDefinitions;
+pub(crate) struct MysqlDefinitions;
 
 impl TableDefinitions for MysqlDefinitions {
     fn native_properties(&self, table: &TableSchema) -> NativeProperties {

@@ -20,10 +20,10 @@ const VARCHAR_MAX: u32 = 4_096;
 /// Usable row size. The limit of 65,535 bytes also includes length prefixes and NULL flags.
 const ROW_BYTES_MAX: u32 = 60_000;
 /// Usable in-page row size. The limit of 8,126 bytes also includes the row header and NULL flags.
-pub const PAGE_BYTES_MAX: u32 = 8_050;
+pub(crate) const PAGE_BYTES_MAX: u32 = 8_050;
 /// In-page size, as MariaDB counts it, of a value that can exceed 255 bytes and so be stored
 /// off-page.
-pub const POINTER_BYTES: u32 = 21;
+pub(crate) const POINTER_BYTES: u32 = 21;
 /// Maximum length of an ENUM value in MySQL. The next constant limits the number of values.
 const ENUM_CHARS_MAX: usize = 255;
 const ENUM_VALUES_MAX: usize = 3_000;
@@ -32,7 +32,7 @@ const DECIMAL_DIGITS: u16 = 65;
 const DECIMAL_SCALE: u16 = 30;
 
 /// Adapts keys, defaults and collations after the column types have been mapped.
-pub fn finish_tables(
+pub(crate) fn finish_tables(
     sources: &[&TableSchema],
     tables: &mut [TableSchema],
     context: &MappingContext<'_>,
@@ -247,7 +247,7 @@ fn is_variable_length(column: &Column) -> bool {
 }
 
 /// Chooses the canonical and MySQL type for a column, or returns `None` if no type fits.
-pub fn map_column_type(
+pub(crate) fn map_column_type(
     table: &TableSchema,
     referring: &[&TableSchema],
     column: &Column,
@@ -371,7 +371,7 @@ fn row_bytes(column: &Column) -> u32 {
 }
 
 /// Returns a column's maximum contribution to the in-page row size.
-pub fn page_bytes(column: &Column) -> u32 {
+pub(super) fn page_bytes(column: &Column) -> u32 {
     match (&column.canonical, row_bytes(column)) {
         (CanonicalType::Bool, _) => 1,
         (CanonicalType::Int { bits, .. }, _) => u32::from(*bits) / 8,

@@ -7,7 +7,7 @@ use crate::engine::type_name_parser::ParsedTypeName;
 use crate::schema::CanonicalType;
 
 /// Returns the canonical type for a MySQL type name, or `None` if it is unknown.
-pub fn to_canonical(parsed: &ParsedTypeName) -> Option<CanonicalType> {
+pub(crate) fn to_canonical(parsed: &ParsedTypeName) -> Option<CanonicalType> {
     let unsigned = parsed.tail.contains("unsigned") || parsed.head.ends_with(" unsigned");
     let int = |bits| CanonicalType::Int { bits, unsigned };
     let head = parsed.head.trim_end_matches(" unsigned");
@@ -67,7 +67,7 @@ pub fn to_canonical(parsed: &ParsedTypeName) -> Option<CanonicalType> {
 }
 
 /// Lists every MySQL and MariaDB type, with related types adjacent.
-pub fn all_types() -> TypeEntries {
+pub(crate) fn all_types() -> TypeEntries {
     vec![
         ("tinyint", int(8)),
         ("tinyint(1)", int(8)),

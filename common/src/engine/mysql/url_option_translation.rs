@@ -4,7 +4,7 @@ use crate::engine::driver_url_conversion::{OptionTranslation, RawUrlOption};
 
 /// Rewrites the TLS options of a MariaDB Connector/J URL, in which `useSsl=true` means verified TLS
 /// unless other options relax it.
-pub fn jdbc_query(scheme: &str, query: &str) -> String {
+pub(crate) fn jdbc_query(scheme: &str, query: &str) -> String {
     const SWITCHES: [&str; 3] = [
         "usessl",
         "trustservercertificate",
@@ -44,7 +44,7 @@ const OWN_OPTIONS: [&str; 5] = [
     "storage-engine",
 ];
 
-pub fn translate_option(option: &RawUrlOption<'_>) -> OptionTranslation {
+pub(crate) fn translate_option(option: &RawUrlOption<'_>) -> OptionTranslation {
     let value = option.value;
     if OWN_OPTIONS.contains(&option.typed) {
         return OptionTranslation::Ours;

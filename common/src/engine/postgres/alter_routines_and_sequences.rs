@@ -5,7 +5,10 @@ use crate::sql::lexer::Syntax;
 
 /// Returns the statements that alter an object from `before` to `now`, or `None` if it
 /// cannot be altered in place.
-pub fn alter_object_statements(before: &SchemaObject, now: &SchemaObject) -> Option<Vec<String>> {
+pub(crate) fn alter_object_statements(
+    before: &SchemaObject,
+    now: &SchemaObject,
+) -> Option<Vec<String>> {
     match now.kind.as_str() {
         // An immutable function cannot be replaced, because indexes and generated columns store its
         // results.
@@ -54,7 +57,7 @@ fn is_immutable(routine: &SchemaObject) -> bool {
 }
 
 /// Implements `Dialect::widen_sequence`. A maximum below that of the former type is kept.
-pub fn widen_sequence(column: &Column, bits: u8, objects: &mut [SchemaObject]) {
+pub(crate) fn widen_sequence(column: &Column, bits: u8, objects: &mut [SchemaObject]) {
     const TYPES: [(u8, &str, i64); 3] = [
         (16, "smallint", i16::MAX as i64),
         (32, "integer", i32::MAX as i64),

@@ -5,7 +5,7 @@ use crate::schema::{ColumnDefault, TableSchema};
 use crate::sql::lexer::{Syntax, TokenKind};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Token<'a> {
+pub(super) enum Token<'a> {
     /// A keyword or an identifier, with its double quotes if it has any.
     Name(&'a str),
     /// A string literal in single quotes.
@@ -17,7 +17,7 @@ pub enum Token<'a> {
 }
 
 impl<'a> Token<'a> {
-    pub fn written(self) -> &'a str {
+    pub(super) fn written(self) -> &'a str {
         match self {
             Token::Name(text)
             | Token::Text(text)
@@ -27,12 +27,12 @@ impl<'a> Token<'a> {
         }
     }
 
-    pub fn is_word(self, words: &[&str]) -> bool {
+    pub(super) fn is_word(self, words: &[&str]) -> bool {
         matches!(self, Token::Name(name) if words.iter().any(|word| name.eq_ignore_ascii_case(word)))
     }
 }
 
-pub fn tokenize_ddl(text: &str) -> Vec<Token<'_>> {
+pub(crate) fn tokenize_ddl(text: &str) -> Vec<Token<'_>> {
     let syntax = Syntax {
         dollar_strings: true,
         ..Syntax::STANDARD
@@ -48,7 +48,7 @@ pub fn tokenize_ddl(text: &str) -> Vec<Token<'_>> {
 }
 
 /// Applies `change` to every SQL fragment of a table's definition.
-pub fn for_each_sql_fragment(table: &mut TableSchema, change: impl Fn(&mut String) + Copy) {
+pub(crate) fn for_each_sql_fragment(table: &mut TableSchema, change: impl Fn(&mut String) + Copy) {
     let natives = [&mut table.native_ddl, &mut table.native_key];
     natives.into_iter().flatten().for_each(change);
     change(&mut table.native_options);
@@ -76,7 +76,7 @@ pub fn for_each_sql_fragment(table: &mut TableSchema, change: impl Fn(&mut Strin
 
 /// Quotes the identifier `system_user`, which is reserved since PostgreSQL 16 and would otherwise
 /// mean the authenticated user. The server prints the keyword itself in upper case.
-pub fn quote_reserved(text: &mut String) {
+pub(crate) fn quote_reserved(text: &mut String) {
     if text.contains("system_user") {
         let written = |token| match token {
             Token::Name("system_user") => "\"system_user\"",
@@ -88,7 +88,7 @@ pub fn quote_reserved(text: &mut String) {
 
 /// Returns whether `short` equals `long` except for version differences: the quoting of keywords,
 /// and table qualifiers, which PostgreSQL 16 and later omit in single-table queries.
-pub fn equals_without_qualifiers(long: &str, short: &str) -> bool {
+pub(crate) fn equals_without_qualifiers(long: &str, short: &str) -> bool {
     let (long, short) = (normalized_tokens(long), normalized_tokens(short));
     let is_table = |name: Token<'_>| {
         let is_bare = |at: usize| short.get(at + 1) != Some(&Token::Sign("."));

@@ -12,7 +12,7 @@ const INTERNAL_PREFIX: &str = "pg_";
 
 /// Removes internal options from the `ALTER COLUMN … SET (…)` statements that follow CREATE TABLE,
 /// and the statements that set nothing else.
-pub fn remove_internal_options(mut ddl: String) -> String {
+pub(crate) fn remove_internal_options(mut ddl: String) -> String {
     if !ddl.contains(INTERNAL_PREFIX) || !ddl.contains(";\nALTER TABLE ONLY ") {
         return ddl;
     }

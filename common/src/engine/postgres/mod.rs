@@ -8,8 +8,8 @@ mod object_syntax;
 mod predicate_syntax;
 mod schema_rename;
 mod split_syntax;
-pub mod sql_dialect;
-pub mod table_definitions;
+pub(crate) mod sql_dialect;
+pub(crate) mod table_definitions;
 mod table_hierarchy;
 mod target_table_mapping;
 mod types;
@@ -37,7 +37,7 @@ use crate::schema::log_gap::{HYPERTABLE, LogGap, NO_REPLICA_IDENTITY, UNLOGGED_P
 use crate::schema::server_identity::ServerInstance;
 use crate::schema::{CanonicalType, Column, Index, SchemaObject, TableSchema};
 
-pub struct PostgresDialect;
+pub(super) struct PostgresDialect;
 
 const FACTS: EngineFacts = EngineFacts {
     title: "PostgreSQL",

@@ -8,7 +8,7 @@ const OPEN: Token<'_> = Token::Sign("(");
 const CLOSE: Token<'_> = Token::Sign(")");
 
 /// Rewrites DDL to a form for comparison, which is the same before and after a server executes it.
-pub fn normalize_ddl(text: &str) -> String {
+pub(crate) fn normalize_ddl(text: &str) -> String {
     let mut all = tokenize_ddl(text);
     // Go backward, so that inner expressions are normalized before outer ones.
     for at in (0..all.len()).rev() {

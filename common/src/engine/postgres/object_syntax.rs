@@ -6,7 +6,7 @@ use crate::schema::ported_object::TargetObject;
 use crate::schema::{Engine, TableRef, TableSchema};
 use crate::sql::lexer::Syntax;
 
-pub struct PostgresObjectSyntax;
+pub(super) struct PostgresObjectSyntax;
 
 impl ObjectSyntax for PostgresObjectSyntax {
     fn view_name(&self, display_name: &str) -> TableRef {

@@ -229,7 +229,7 @@ fn must_be_schema(tokens: &[Token<'_>], at: usize) -> bool {
 
 /// Rejects a schema map between a default and a non-default schema. Native DDL omits the default
 /// schema, so only the URLs can change it.
-pub fn validate_schema_map(
+pub(crate) fn validate_schema_map(
     map: &[(String, String)],
     (source, target): (&str, &str),
 ) -> Result<(), Failure> {
@@ -251,7 +251,7 @@ pub fn validate_schema_map(
 }
 
 /// Renames schemas in all native DDL of a table.
-pub fn rename_in_table(table: &mut TableSchema, moves: &SchemaRenames) {
+pub(crate) fn rename_in_table(table: &mut TableSchema, moves: &SchemaRenames) {
     let change = |text: &mut String| {
         if let Some(new) = rename_in_sql(text, moves) {
             *text = new;
@@ -261,7 +261,7 @@ pub fn rename_in_table(table: &mut TableSchema, moves: &SchemaRenames) {
 }
 
 /// Renames schemas in the name and statements of a non-table object.
-pub fn rename_in_object(object: &mut SchemaObject, moves: &SchemaRenames) -> RenameOutcome {
+pub(crate) fn rename_in_object(object: &mut SchemaObject, moves: &SchemaRenames) -> RenameOutcome {
     let SchemaObject {
         kind,
         name,
@@ -308,7 +308,10 @@ fn body_mentions_schema(statement: &str, moves: &SchemaRenames) -> bool {
 
 /// Renames the default schema, which native DDL mentions only in the `search_path` of
 /// functions.
-pub fn rename_default_schema(object: &mut SchemaObject, moves: &SchemaRenames) -> RenameOutcome {
+pub(crate) fn rename_default_schema(
+    object: &mut SchemaObject,
+    moves: &SchemaRenames,
+) -> RenameOutcome {
     if moves.is_empty() {
         return RenameOutcome::Whole;
     }

@@ -10,7 +10,7 @@ use crate::engine::sql_dialect::{
 use crate::engine::type_name_parser::parse_canonical_type;
 use crate::schema::{CanonicalType, Column, Engine, TableSchema};
 
-pub struct PostgresSql;
+pub(crate) struct PostgresSql;
 
 /// A database's default collation is deterministic, but its order depends on the host.
 const DEFAULT_COLLATION: Collation = Collation {

@@ -12,7 +12,7 @@ const SYNTAX: Syntax = Syntax {
     ..Syntax::STANDARD
 };
 
-pub struct PostgresDefinitions;
+pub(crate) struct PostgresDefinitions;
 
 impl TableDefinitions for PostgresDefinitions {
     fn native_properties(&self, table: &TableSchema) -> NativeProperties {

@@ -7,7 +7,7 @@ use crate::schema::{PartitionRole, TableSchema};
 use crate::sql::lexer::Syntax;
 
 /// Returns, for each table, the index of the table of which it is a table partition, if any.
-pub fn partition_parents(tables: &[&TableSchema]) -> Vec<Option<usize>> {
+pub(crate) fn partition_parents(tables: &[&TableSchema]) -> Vec<Option<usize>> {
     let members = { tables.iter().enumerate() }.filter(|(_, table)| table.member.is_some());
     let indexes: BTreeMap<&str, usize> = members
         .filter_map(|(at, table)| Some((ddl_table_name(table)?, at)))
@@ -17,7 +17,7 @@ pub fn partition_parents(tables: &[&TableSchema]) -> Vec<Option<usize>> {
 }
 
 /// Extracts a table's name, inheritance parents and partition bounds from its DDL.
-pub fn parse_inheritance(table: &TableSchema) -> Option<TableInheritance<'_>> {
+pub(crate) fn parse_inheritance(table: &TableSchema) -> Option<TableInheritance<'_>> {
     Some(TableInheritance {
         name: ddl_table_name(table)?,
         parents: parse_inherits_clause(table.native_ddl.as_deref()?).unwrap_or_default(),

@@ -16,7 +16,7 @@ const VARCHAR_MAX: u32 = 10_485_760;
 const KEY_CHARS_MAX: u32 = 600;
 
 /// Chooses the canonical and PostgreSQL type for a column, or returns `None` if no type fits.
-pub fn map_column_type(column: &Column) -> Option<(CanonicalType, String)> {
+pub(crate) fn map_column_type(column: &Column) -> Option<(CanonicalType, String)> {
     let int = |bits| CanonicalType::Int {
         bits,
         unsigned: false,
@@ -74,7 +74,7 @@ pub fn map_column_type(column: &Column) -> Option<(CanonicalType, String)> {
 }
 
 /// Adapts keys, defaults and names after the column types have been mapped.
-pub fn finish_tables(
+pub(crate) fn finish_tables(
     sources: &[&TableSchema],
     tables: &mut [TableSchema],
     context: &MappingContext<'_>,

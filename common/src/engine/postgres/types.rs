@@ -7,7 +7,7 @@ use crate::engine::type_name_parser::ParsedTypeName;
 use crate::schema::CanonicalType;
 
 /// Returns the canonical type for a PostgreSQL type name, or `None` if it is unknown.
-pub fn to_canonical(parsed: &ParsedTypeName) -> Option<CanonicalType> {
+pub(crate) fn to_canonical(parsed: &ParsedTypeName) -> Option<CanonicalType> {
     let int = |bits| CanonicalType::Int {
         bits,
         unsigned: false,
@@ -60,7 +60,7 @@ pub fn to_canonical(parsed: &ParsedTypeName) -> Option<CanonicalType> {
 }
 
 /// Lists every PostgreSQL type, with related types adjacent.
-pub fn all_types() -> TypeEntries {
+pub(crate) fn all_types() -> TypeEntries {
     let mut all = portable_types();
     all.extend(postgres_only_types());
     all

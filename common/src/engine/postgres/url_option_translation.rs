@@ -3,7 +3,7 @@
 use crate::engine::driver_url_conversion::{OptionTranslation, RawUrlOption};
 use crate::engine::url_encoding::{decode_component, encode_component};
 
-pub fn translate_option(option: &RawUrlOption<'_>) -> OptionTranslation {
+pub(crate) fn translate_option(option: &RawUrlOption<'_>) -> OptionTranslation {
     match (option.key.as_str(), option.value) {
         ("sslmode", "no-verify") => OptionTranslation::As("sslmode=require".to_owned()),
         ("schema" | "service" | "host" | "sslmode" | "sslrootcert" | "sslcert" | "sslkey", _) => {

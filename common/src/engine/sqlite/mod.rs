@@ -5,8 +5,8 @@ mod object_syntax;
 mod predicate_syntax;
 mod random_defaults;
 mod split_syntax;
-pub mod sql_dialect;
-pub mod table_definitions;
+pub(crate) mod sql_dialect;
+pub(crate) mod table_definitions;
 mod target_table_mapping;
 mod types;
 
@@ -29,7 +29,7 @@ use crate::sql::lexer::TokenKind;
 /// comments, so it cannot collide with a user's comment.
 pub const HIDDEN_ROWID: &str = "the row's own number";
 
-pub struct SqliteDialect;
+pub(super) struct SqliteDialect;
 
 /// Returns whether a constraint of the table has `ON CONFLICT IGNORE` or `ON CONFLICT REPLACE`.
 fn resolves_conflicts(ddl: &str) -> bool {

@@ -5,7 +5,7 @@ use crate::engine::object_syntax::{ObjectSyntax, OnUpdateColumn};
 use crate::schema::ported_object::TargetObject;
 use crate::schema::{Engine, TableSchema};
 
-pub struct SqliteObjectSyntax;
+pub(super) struct SqliteObjectSyntax;
 
 impl ObjectSyntax for SqliteObjectSyntax {
     /// A trigger cannot assign to NEW, so it updates the row again. That also ends with

@@ -10,7 +10,7 @@ use crate::engine::sql_dialect::RandomValue;
 const UUID_PATTERN: &str = "xxxxxxxx-xxxx-4xxx-yxxx-xxxxxxxxxxxx";
 const DEPTH_MAX: usize = 32;
 
-pub fn recognize(default: &Expr) -> Option<RandomValue> {
+pub(super) fn recognize(default: &Expr) -> Option<RandomValue> {
     let pattern = result_pattern(default, DEPTH_MAX)?;
     let fits = |(found, wanted)| match wanted {
         '4' => "4x".contains(found),

@@ -15,7 +15,7 @@ use crate::engine::sql_dialect::{
 use crate::schema::{CanonicalType, Column, Engine, TableSchema};
 use crate::sql::lexer::TokenKind;
 
-pub struct SqliteSql;
+pub(crate) struct SqliteSql;
 
 const SEMANTICS: Semantics = Semantics {
     typing: Typing::Dynamic,

@@ -5,7 +5,7 @@ use crate::engine::table_definitions::{NativeProperties, Property, TableDefiniti
 use crate::schema::{Engine, TableSchema};
 use crate::sql::lexer::TokenKind;
 
-pub struct SqliteDefinitions;
+pub(crate) struct SqliteDefinitions;
 
 impl TableDefinitions for SqliteDefinitions {
     fn native_properties(&self, table: &TableSchema) -> NativeProperties {

@@ -17,7 +17,7 @@ const SCALE_MAX: u16 = 8;
 const VARCHAR_MAX: u32 = 16_383;
 
 /// Adapts keys, defaults and names after the column types have been mapped.
-pub fn finish_tables(
+pub(crate) fn finish_tables(
     sources: &[&TableSchema],
     tables: &mut [TableSchema],
     context: &MappingContext<'_>,
@@ -119,7 +119,10 @@ fn restrict_auto_increment(
 }
 
 /// Chooses the canonical and SQLite type for a column, or returns `None` if no type fits.
-pub fn map_column_type(table: &TableSchema, column: &Column) -> Option<(CanonicalType, String)> {
+pub(crate) fn map_column_type(
+    table: &TableSchema,
+    column: &Column,
+) -> Option<(CanonicalType, String)> {
     let is_rowid = rowid_key(table).is_some_and(|key| key.name == column.name);
     let canonical = match &column.canonical {
         CanonicalType::Int { bits: 64, .. } if is_rowid => CanonicalType::Int {

@@ -7,7 +7,7 @@ use crate::engine::type_name_parser::ParsedTypeName;
 use crate::schema::CanonicalType;
 
 /// Returns the canonical type for a declared SQLite type, or `None` if it is unknown.
-pub fn to_canonical(parsed: &ParsedTypeName) -> Option<CanonicalType> {
+pub(crate) fn to_canonical(parsed: &ParsedTypeName) -> Option<CanonicalType> {
     let unsigned = parsed.tail.contains("unsigned") || parsed.head.ends_with(" unsigned");
     let int = |bits| CanonicalType::Int { bits, unsigned };
     let fraction = parsed.fraction(6);
@@ -49,7 +49,7 @@ pub fn to_canonical(parsed: &ParsedTypeName) -> Option<CanonicalType> {
 }
 
 /// Lists every recognized SQLite type, with related types adjacent.
-pub fn all_types() -> TypeEntries {
+pub(crate) fn all_types() -> TypeEntries {
     vec![
         ("INTEGER", int(64)),
         ("INT", int(32)),

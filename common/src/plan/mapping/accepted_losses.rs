@@ -7,7 +7,7 @@ use crate::plan::loss_acceptance::{Accepted, LossAcceptance};
 use crate::spec::job::JobSpec;
 
 /// The job's accepted losses, with a record of what each has matched so far.
-pub struct AcceptanceMatcher<'a>(Vec<AcceptanceEntry<'a>>);
+pub(super) struct AcceptanceMatcher<'a>(Vec<AcceptanceEntry<'a>>);
 
 struct AcceptanceEntry<'a> {
     acceptance: &'a LossAcceptance,
@@ -17,7 +17,7 @@ struct AcceptanceEntry<'a> {
 }
 
 impl<'a> AcceptanceMatcher<'a> {
-    pub fn new(spec: &'a JobSpec) -> AcceptanceMatcher<'a> {
+    pub(super) fn new(spec: &'a JobSpec) -> AcceptanceMatcher<'a> {
         let entry = |acceptance: &'a LossAcceptance| AcceptanceEntry {
             acceptance,
             pattern: Pattern::stored(&acceptance.column),
@@ -34,7 +34,7 @@ impl<'a> AcceptanceMatcher<'a> {
 
     /// Returns whether each of a column's `losses` is accepted, and records the matches. `names`
     /// are all the names by which a pattern may refer to the column.
-    pub fn meet(&mut self, names: &[String], losses: &[Loss]) -> Vec<bool> {
+    pub(crate) fn meet(&mut self, names: &[String], losses: &[Loss]) -> Vec<bool> {
         let mut accepted = vec![false; losses.len()];
         for entry in &mut self.0 {
             if !entry.matches(names) {
@@ -52,7 +52,7 @@ impl<'a> AcceptanceMatcher<'a> {
     }
 
     /// Returns whether the user leaves the column's conversion to the target server.
-    pub fn accepts_cast(&self, names: &[String]) -> bool {
+    pub(crate) fn accepts_cast(&self, names: &[String]) -> bool {
         self.0.iter().any(|entry| {
             entry.acceptance.loss == Loss::TypeCast
                 && !entry.acceptance.is_implied()
@@ -62,7 +62,7 @@ impl<'a> AcceptanceMatcher<'a> {
 
     /// Records that the column's rule chooses its type. The rule may avoid an accepted loss, which
     /// is then no mistake.
-    pub fn excuse(&mut self, names: &[String]) {
+    pub(crate) fn excuse(&mut self, names: &[String]) {
         for entry in &mut self.0 {
             entry.matched_loss |= entry.matches(names);
         }
@@ -70,7 +70,7 @@ impl<'a> AcceptanceMatcher<'a> {
 
     /// Returns an error for each acceptance that matched nothing, except those with the pattern
     /// `*`.
-    pub fn unused(&self) -> Vec<String> {
+    pub(super) fn unused(&self) -> Vec<String> {
         let named = self.0.iter().filter(|entry| entry.acceptance.column != "*");
         let describe = |entry: &AcceptanceEntry<'_>| {
             let LossAcceptance {

@@ -15,7 +15,7 @@ use crate::spec::transform_rules::TableRule;
 pub const CHECK_NAME: &str = "case-insensitive";
 
 /// What the setting `case_insensitive` does not preserve.
-pub const REMAINING_DIFFERENCES: &str = "accents, trailing spaces and the case of enum labels are significant on the target, its locale \
+pub(crate) const REMAINING_DIFFERENCES: &str = "accents, trailing spaces and the case of enum labels are significant on the target, its locale \
      decides the case of non-ASCII letters, and a parameter that the driver types as varchar, as \
      JDBC does by default, is compared exactly";
 

@@ -23,7 +23,7 @@ impl<'a> TableOrigin<'a> {
     }
 
     /// Returns the rule of a transformed column, if any.
-    pub fn column_rule(&self, shaped: &str) -> Option<&'a ColumnRule> {
+    pub(crate) fn column_rule(&self, shaped: &str) -> Option<&'a ColumnRule> {
         self.rule?.behind(shaped)
     }
 
@@ -60,7 +60,7 @@ pub fn find_cast<'a>(
 
 /// Returns the cast type of a source column. A cast in the column's rule takes precedence; otherwise
 /// the first matching job-wide cast applies.
-pub fn find_source_cast<'a>(
+pub(crate) fn find_source_cast<'a>(
     spec: &'a JobSpec,
     rule: Option<&'a TableRule>,
     name: &str,

@@ -14,7 +14,7 @@ use crate::sql::translate::{Purpose, TranslatedExpression};
 const KEY_CHARS_MAX: u64 = 600;
 
 /// Translates the CHECK constraints of each table. Columns must already have their target types.
-pub fn map_check_constraints(
+pub(crate) fn map_check_constraints(
     sources: &[&TableSchema],
     tables: &mut [TableSchema],
     context: &MappingContext<'_>,
@@ -122,7 +122,7 @@ fn describe_check(check: &CheckConstraint) -> String {
 }
 
 /// Translates the predicates and key expressions of indexes.
-pub fn map_partial_indexes(
+pub(crate) fn map_partial_indexes(
     source: &TableSchema,
     table: &mut TableSchema,
     context: &MappingContext<'_>,

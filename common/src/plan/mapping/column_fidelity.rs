@@ -18,7 +18,7 @@ use crate::spec::transform_rules::ColumnRule;
 use crate::transform::uuid_format::UuidFormat;
 
 /// A source table with its target definition.
-pub struct TablePair<'a> {
+pub(super) struct TablePair<'a> {
     pub context: MappingContext<'a>,
     pub spec: &'a JobSpec,
     pub source: &'a EndpointFacts,
@@ -29,7 +29,7 @@ pub struct TablePair<'a> {
 
 impl TablePair<'_> {
     /// Returns the verdicts of the table's copied columns, in column order.
-    pub fn verdicts(
+    pub(super) fn verdicts(
         &self,
         accepted: &mut AcceptanceMatcher<'_>,
         mapping: &mut MappingDiagnostics,

@@ -6,7 +6,11 @@ use crate::schema::{Engine, Omission, TableSchema};
 /// Maximum number of tables listed in a note.
 const NAMED_MAX: usize = 5;
 
-pub fn map_comments(tables: &mut [TableSchema], to: Engine, mapping: &mut MappingDiagnostics) {
+pub(crate) fn map_comments(
+    tables: &mut [TableSchema],
+    to: Engine,
+    mapping: &mut MappingDiagnostics,
+) {
     match to.facts().comments {
         CommentSupport::Any => {}
         CommentSupport::UpTo(of_table, of_column) => {

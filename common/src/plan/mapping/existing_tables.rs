@@ -8,7 +8,7 @@ use crate::spec::job::JobSpec;
 use crate::transform::uuid_format::UuidFormat;
 
 /// Finds the existing target table that corresponds to `table`.
-pub fn find_existing_table<'a>(
+pub(crate) fn find_existing_table<'a>(
     table: &TableSchema,
     existing: &TableIndex<'a>,
     target: &EndpointFacts,
@@ -93,7 +93,7 @@ fn adopt_integers(table: &mut TableSchema, found: &TableSchema, engine: Engine) 
 
 /// Returns whether two columns of one engine have the same type, ignoring notation such as
 /// `int(11)` and `int`.
-pub fn is_same_type(left: &Column, right: &Column, engine: Engine) -> bool {
+pub(crate) fn is_same_type(left: &Column, right: &Column, engine: Engine) -> bool {
     let signature = |column: &Column| {
         let word = column
             .native_type
@@ -110,7 +110,7 @@ pub fn is_same_type(left: &Column, right: &Column, engine: Engine) -> bool {
 
 /// Returns whether the existing target table differs from the planned one in column types or
 /// nullability.
-pub fn existing_table_differs(
+pub(crate) fn existing_table_differs(
     table: &TableSchema,
     existing: &TableIndex<'_>,
     target: &EndpointFacts,
@@ -127,7 +127,7 @@ pub fn existing_table_differs(
 
 /// Replaces the planned columns, keys and indexes with those of the existing target table. Returns
 /// false if there is none or the target is dynamically typed.
-pub fn adopt_existing_table(
+pub(crate) fn adopt_existing_table(
     table: &mut TableSchema,
     existing: &TableIndex<'_>,
     target: &EndpointFacts,

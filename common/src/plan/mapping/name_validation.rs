@@ -10,7 +10,7 @@ use crate::spec::job::JobSpec;
 
 /// Assigns target schemas to tables and foreign keys. Rename rules have already been applied and
 /// must not be applied again, which would undo a swap of two names.
-pub fn map_schemas(
+pub(crate) fn map_schemas(
     sources: &[&TableSchema],
     tables: &mut [TableSchema],
     context: &MappingContext<'_>,
@@ -76,7 +76,7 @@ pub fn map_schemas(
 
 /// Reports table and column names that are invalid or collide on the target, and tables with an
 /// unsupported number of columns.
-pub fn validate_names(
+pub(crate) fn validate_names(
     tables: &[TableSchema],
     context: &MappingContext<'_>,
     default_schema: Option<&str>,

@@ -6,7 +6,7 @@ use crate::schema::CanonicalType;
 
 /// The effect on values of converting one canonical type to another.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum TypeConversion {
+pub(super) enum TypeConversion {
     /// Values keep their meaning, but those described by these losses do not fit. An empty list
     /// means that all values fit.
     Kept(Vec<Loss>),
@@ -17,7 +17,7 @@ pub enum TypeConversion {
 }
 
 /// Classifies the conversion from type `from` to type `to`.
-pub fn classify_conversion(from: &CanonicalType, to: &CanonicalType) -> TypeConversion {
+pub(crate) fn classify_conversion(from: &CanonicalType, to: &CanonicalType) -> TypeConversion {
     use CanonicalType as T;
     let unless =
         |fits: bool, loss: Loss| TypeConversion::Kept(if fits { Vec::new() } else { vec![loss] });
@@ -72,7 +72,7 @@ pub fn classify_conversion(from: &CanonicalType, to: &CanonicalType) -> TypeConv
 }
 
 /// Returns whether the conversion loses fractional seconds.
-pub fn loses_time_precision(from: &CanonicalType, to: &CanonicalType) -> bool {
+pub(crate) fn loses_time_precision(from: &CanonicalType, to: &CanonicalType) -> bool {
     use CanonicalType as T;
     match (from, to) {
         (

@@ -117,7 +117,7 @@ impl RowPredicate {
 
     /// Returns an equivalent row filter that is never an error. Returns `None` if CEL cannot express
     /// it for these column types within the limits on expressions.
-    pub fn cel(&self) -> Option<String> {
+    pub(crate) fn cel(&self) -> Option<String> {
         let divides_double = |leaf: &&ColumnTest| {
             leaf.modulus.is_some() && leaf.kind() == Some(ValueKind::WholeDecimal)
         };

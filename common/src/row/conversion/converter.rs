@@ -19,7 +19,7 @@ pub enum CastClause {
 }
 
 impl CastClause {
-    pub fn into_time_zone(self) -> Option<Zone> {
+    pub(crate) fn into_time_zone(self) -> Option<Zone> {
         match self {
             Self::TimeZone(zone) => Some(zone),
             Self::ShortestDecimal => None,
@@ -70,7 +70,7 @@ impl Converter {
     }
 
     /// Returns the type of the converted values of a column of type `input`.
-    pub fn output_type(&self, input: &T) -> T {
+    pub(crate) fn output_type(&self, input: &T) -> T {
         match self {
             Self::Standard(conversion) => conversion.output_type(input),
             Self::TimeZone(shift) => {
@@ -116,7 +116,7 @@ impl Converter {
     }
 
     /// Returns whether [`Converter::apply`] can reject a value.
-    pub fn can_fail(&self) -> bool {
+    pub(crate) fn can_fail(&self) -> bool {
         matches!(self, Self::NumberToIpv4 | Self::Ipv4ToNumber)
             || self.standard().is_some_and(Conversion::can_fail)
     }
@@ -135,7 +135,7 @@ impl Converter {
 
     /// Describes the values that are not [exact](Converter::is_exact), and what becomes of them. Returns
     /// `None` if there are none.
-    pub fn inexact_values(&self) -> Option<(&'static str, &'static str)> {
+    pub(crate) fn inexact_values(&self) -> Option<(&'static str, &'static str)> {
         Some(match self {
             Self::TimeZone(shift) if !shift.zone.has_transitions() => return None,
             Self::TimeZone(shift) if shift.writes_local => (
@@ -156,7 +156,7 @@ impl Converter {
 
     /// Returns the converter that restores the values of a column of type `input`, or `None` if several
     /// notations have the same result.
-    pub fn inverse(&self, input: &T) -> Option<Converter> {
+    pub(crate) fn inverse(&self, input: &T) -> Option<Converter> {
         Some(match self {
             Self::Standard(conversion) => Self::Standard(conversion.inverse(input)?),
             Self::TimeZone(shift) => Self::TimeZone(ZoneShift {

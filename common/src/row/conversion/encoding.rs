@@ -16,7 +16,7 @@ pub struct SourceEncoding {
 }
 
 /// Resolves comma-separated encoding names, or explains which one is not supported.
-pub fn parse_encodings(names: &str) -> Result<Vec<&'static Encoding>, String> {
+pub(crate) fn parse_encodings(names: &str) -> Result<Vec<&'static Encoding>, String> {
     let parse = |name: &str| {
         let label = match name.trim().to_ascii_lowercase().replace('_', "-").as_str() {
             "utf8mb3" | "utf8mb4" => "utf-8".to_owned(),

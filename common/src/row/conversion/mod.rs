@@ -64,7 +64,7 @@ pub enum Conversion {
 
 impl Conversion {
     /// Returns the type of the converted values of a column of type `input`.
-    pub fn output_type(&self, input: &CanonicalType) -> CanonicalType {
+    pub(crate) fn output_type(&self, input: &CanonicalType) -> CanonicalType {
         use CanonicalType as T;
         match self {
             Self::Reinterpret(to) | Self::Iso8601(to) | Self::EpochToTimestamp { to, .. } => {
@@ -138,7 +138,7 @@ impl Conversion {
     }
 
     /// Returns whether [`Conversion::apply`] can reject a value.
-    pub fn can_fail(&self) -> bool {
+    pub(crate) fn can_fail(&self) -> bool {
         use CanonicalType as T;
         !matches!(
             self,
@@ -151,7 +151,7 @@ impl Conversion {
 
     /// Returns the conversion that restores the values of a column of type `input`, or `None` if
     /// several notations have the same result.
-    pub fn inverse(&self, input: &CanonicalType) -> Option<Conversion> {
+    pub(crate) fn inverse(&self, input: &CanonicalType) -> Option<Conversion> {
         use CanonicalType as T;
         let is_exact_number = matches!(input, T::Int { .. } | T::Decimal { .. } | T::Numeric);
         Some(match *self {
@@ -213,7 +213,7 @@ impl Conversion {
 }
 
 /// Returns whether a date or timestamp consists only of zeros.
-pub fn is_all_zero_date(cell: &[u8]) -> bool {
+pub(crate) fn is_all_zero_date(cell: &[u8]) -> bool {
     cell.starts_with(b"0000-00-00") && cell.iter().all(|byte| b"0-:. ".contains(byte))
 }
 

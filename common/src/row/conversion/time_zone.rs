@@ -40,7 +40,7 @@ impl Zone {
         })
     }
 
-    pub fn utc() -> Zone {
+    pub(crate) fn utc() -> Zone {
         Zone {
             name: "UTC".to_owned(),
             rules: TimeZone::UTC,
@@ -52,7 +52,7 @@ impl Zone {
     }
 
     /// Returns whether local time always equals UTC.
-    pub fn is_utc(&self) -> bool {
+    pub(crate) fn is_utc(&self) -> bool {
         !self.has_transitions() && self.rules.to_offset(jiff::Timestamp::UNIX_EPOCH) == Offset::UTC
     }
 

@@ -8,10 +8,10 @@ use crate::base::error_code::{Code, Failure};
 use crate::spec::job::{DriftMode, JobSpec, TargetMode};
 
 /// The row filter of a reference table in the other members.
-pub const NO_ROWS: &str = "false // reference table";
+pub(crate) const NO_ROWS: &str = "false // reference table";
 
 /// Makes a job the member of a merge.
-pub fn configure_member(spec: &mut JobSpec) -> Result<(), Failure> {
+pub(crate) fn configure_member(spec: &mut JobSpec) -> Result<(), Failure> {
     if spec.overwrites_target() {
         let what =
             "in a merge, truncate, recreate and --resync would delete the rows of other sources";
@@ -40,7 +40,7 @@ impl JobSpec {
     }
 
     /// Returns the job's place in its merge.
-    pub fn merge_member(&self) -> Option<GroupMember> {
+    pub(crate) fn merge_member(&self) -> Option<GroupMember> {
         self.placement().filter(|_| self.is_merged()).cloned()
     }
 

@@ -16,7 +16,7 @@ use crate::spec::transform_rules::TableRule;
 /// # Errors
 ///
 /// Fails if the map is invalid, or the job has an option that shards do not support.
-pub fn configure_member(spec: &mut JobSpec, member: &GroupMember) -> Result<(), Failure> {
+pub(crate) fn configure_member(spec: &mut JobSpec, member: &GroupMember) -> Result<(), Failure> {
     spec.rules.retain(|rule| !rule.is_shard_rule());
     let rule = TableRule {
         shards: Some(Box::new(member.clone())),

@@ -168,7 +168,7 @@ fn database_location(source: &Endpoint) -> String {
 }
 
 /// Returns the options that are invalid with an archive, as pairs of job file key and message.
-pub fn archive_problems(spec: &JobSpec) -> Vec<(&'static str, &'static str)> {
+pub(crate) fn archive_problems(spec: &JobSpec) -> Vec<(&'static str, &'static str)> {
     let mut problems = Vec::new();
     let (source, target) = (spec.source.is_archive(), spec.target.is_archive());
     let filled = [TargetMode::Append, TargetMode::Truncate].contains(&spec.target_mode);

@@ -1,7 +1,7 @@
 //! The job specification: the source, target and options that the user submits, and their
 //! validation.
 
-pub mod backup_options;
+pub(crate) mod backup_options;
 mod cast_settings;
 mod failure_remedies;
 mod notifications;
@@ -169,7 +169,7 @@ impl ConnectionLimits {
 
     /// Returns the maximum number of concurrent partitions, each of which needs a source and a
     /// target connection.
-    pub fn partitions_max(&self) -> Option<u32> {
+    pub(crate) fn partitions_max(&self) -> Option<u32> {
         let both = [self.max_source_connections, self.max_target_connections];
         both.into_iter().flatten().min()
     }
@@ -596,7 +596,7 @@ impl JobSpec {
     }
 
     /// Returns the rule for the table with this full name, after adding an empty one if there is none.
-    pub fn rule_mut(&mut self, table: &str) -> &mut TableRule {
+    pub(crate) fn rule_mut(&mut self, table: &str) -> &mut TableRule {
         let known = self.rules.iter().position(|rule| rule.table == table);
         let index = known.unwrap_or_else(|| {
             self.rules.push(TableRule {

@@ -4,7 +4,7 @@ use crate::schema::Engine;
 use crate::sql::lexer::{Syntax, Token, TokenKind};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ConditionToken {
+pub(super) enum ConditionToken {
     /// A keyword, function name or unquoted identifier, in lower case.
     Bare(String),
     /// A quoted identifier.
@@ -19,7 +19,7 @@ pub enum ConditionToken {
 
 /// A token with its byte range in the input.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SpannedToken {
+pub(super) struct SpannedToken {
     pub word: ConditionToken,
     pub start: usize,
     pub end: usize,
@@ -31,7 +31,7 @@ const SYMBOLS: [&str; 21] = [
     ">", "[", "]", ".",
 ];
 
-pub fn tokenize_condition(sql: &str, engine: Engine) -> Vec<SpannedToken> {
+pub(crate) fn tokenize_condition(sql: &str, engine: Engine) -> Vec<SpannedToken> {
     let syntax = engine.syntax();
     let mut found = Vec::new();
     let mut start = 0;

@@ -22,7 +22,7 @@ struct Modifiers<'a> {
 }
 
 impl<'a> Context<'a> {
-    pub fn aggregate(
+    pub(super) fn aggregate(
         &mut self,
         aggregate: Aggregate,
         call: &'a ast::Function,
@@ -241,7 +241,7 @@ impl<'a> Context<'a> {
         Ok(keys.join(", "))
     }
 
-    pub fn ranking(&mut self, name: &str, call: &'a ast::Function) -> Result<Value> {
+    pub(crate) fn ranking(&mut self, name: &str, call: &'a ast::Function) -> Result<Value> {
         let rank = Value::new(format!("{name}(){}", self.window(call)?.sql), Kind::Integer);
         // A rank is unsigned in MySQL, so that a subtraction could fail.
         Ok(Value {
@@ -250,7 +250,7 @@ impl<'a> Context<'a> {
         })
     }
 
-    pub fn neighbor(
+    pub(crate) fn neighbor(
         &mut self,
         name: &str,
         call: &'a ast::Function,

@@ -16,7 +16,7 @@ const QUOTIENT_DIGIT_GROUP: u16 = 9;
 
 impl Context<'_> {
     /// Converts an operand to the type in which the source computes with it.
-    pub fn numeric_operand(&mut self, value: &Value) -> Result<Value> {
+    pub(crate) fn numeric_operand(&mut self, value: &Value) -> Result<Value> {
         if value.has_storage(Storage::FixedScale) && !self.is_same_engine() {
             self.rounding_caveat();
         }
@@ -58,7 +58,7 @@ impl Context<'_> {
         Ok(value.clone())
     }
 
-    pub fn minus(&mut self, value: &Value) -> Result<Value> {
+    pub(crate) fn minus(&mut self, value: &Value) -> Result<Value> {
         let number = self.numeric_operand(value)?;
         if let Some(digits) = number.literal.as_ref().filter(|_| number.is_not_negative) {
             return Ok(Value {
@@ -70,7 +70,7 @@ impl Context<'_> {
         self.build("(- {0})", &[&number], number.kind)
     }
 
-    pub fn arithmetic(
+    pub(crate) fn arithmetic(
         &mut self,
         left: &Value,
         operator: &BinaryOperator,
@@ -139,7 +139,7 @@ impl Context<'_> {
     }
 
     /// Removes the error of binary arithmetic from a decimal that the target computes as a double.
-    pub fn computed_decimal(&mut self, mut value: Value) -> Result<Value> {
+    pub(crate) fn computed_decimal(&mut self, mut value: Value) -> Result<Value> {
         if let (Kind::Decimal(scale), true) = (value.kind, self.target_is_dynamic()) {
             if value.fidelity == Fidelity::Unrounded {
                 return Ok(value);
@@ -156,7 +156,7 @@ impl Context<'_> {
         Ok(value)
     }
 
-    pub fn divide_decimals(
+    pub(crate) fn divide_decimals(
         &mut self,
         dividend: &Value,
         divisor: &Value,
@@ -185,7 +185,7 @@ impl Context<'_> {
     }
 
     /// Rounds a quotient as the source does when it returns one.
-    pub fn round_quotient(&mut self, value: &Value) -> Result<Value> {
+    pub(crate) fn round_quotient(&mut self, value: &Value) -> Result<Value> {
         match (value.fidelity, value.kind) {
             (Fidelity::Unrounded, Kind::Decimal(Some(scale))) => Ok(Value {
                 is_quotient: true,
@@ -196,7 +196,7 @@ impl Context<'_> {
     }
 
     /// Rounds a decimal, with ties away from zero.
-    pub fn round(&mut self, value: &Value, scale: u16) -> Result<Value> {
+    pub(super) fn round(&mut self, value: &Value, scale: u16) -> Result<Value> {
         let has_digits = value.kind.scale().is_none_or(|own| own > scale);
         let fidelity = if self.target_is_dynamic() {
             Fidelity::Approximate
@@ -222,7 +222,7 @@ impl Context<'_> {
         })
     }
 
-    pub fn number_function(
+    pub(crate) fn number_function(
         &mut self,
         function: NumberFunction,
         arguments: &[Value],

@@ -13,7 +13,7 @@ use crate::engine::sql_dialect::{Operation, Storage, Typing, Zone};
 use crate::schema::{CanonicalType, Column};
 
 impl<'a> Context<'a> {
-    pub fn table_expression(
+    pub(crate) fn table_expression(
         mut self,
         expr: &'a Expr,
         purpose: Purpose,

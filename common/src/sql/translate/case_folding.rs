@@ -15,7 +15,7 @@ use crate::engine::sql_dialect::{CaseRules, Collation, Operation, Typing};
 impl<'a> Context<'a> {
     /// Converts plain columns and constants so that a binary comparison ignores case as the source
     /// does. Returns false, and changes nothing, if that is not possible.
-    pub fn fold_case(&mut self, values: &mut [Value], trims: bool) -> Result<bool> {
+    pub(super) fn fold_case(&mut self, values: &mut [Value], trims: bool) -> Result<bool> {
         let (Some(purpose), Ok(lower)) = (self.purpose, self.template(Operation::AsciiLower))
         else {
             return Ok(false);
@@ -71,7 +71,7 @@ impl<'a> Context<'a> {
 
     /// Translates a constraint so that each operand of its AND passes the values that
     /// [`Context::fold_case`] cannot compare in that operand.
-    pub fn with_exemptions(&mut self, expr: &'a Expr) -> Result<Value> {
+    pub(crate) fn with_exemptions(&mut self, expr: &'a Expr) -> Result<Value> {
         let all = std::mem::take(&mut self.exemptions);
         let (mut pending, mut conditions) = (vec![expr], Vec::new());
         while let Some(expr) = pending.pop() {
@@ -95,7 +95,7 @@ impl<'a> Context<'a> {
         self.build("({ AND })", &Vec::from_iter(&conditions), Kind::Boolean)
     }
 
-    pub fn exemption_caveat(&self) -> Option<String> {
+    pub(crate) fn exemption_caveat(&self) -> Option<String> {
         let caveat = "a comparison passes text with a character outside printable ASCII, which the source's \
                       collation may treat as another one";
         (!self.exemptions.is_empty()).then(|| caveat.to_owned())
@@ -103,7 +103,7 @@ impl<'a> Context<'a> {
 
     /// Returns whether a value derives from a target column whose type ignores case. Such a type
     /// overloads string functions, and their results do not keep it.
-    pub fn has_case_insensitive_type(&self, value: &Value) -> bool {
+    pub(crate) fn has_case_insensitive_type(&self, value: &Value) -> bool {
         self.target.typing == Typing::Strict
             && !self.is_same_engine()
             && value.target_collation.is_some_and(|it| it.is_insensitive)

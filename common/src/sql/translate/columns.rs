@@ -12,10 +12,10 @@ use crate::engine::sql_dialect::{Collation, Operation, Storage, Typing};
 use crate::schema::{CanonicalType, Column, Engine, TableSchema};
 
 /// The significant digits that a double holds without loss.
-pub const DOUBLE_DIGITS: u16 = 15;
+pub(crate) const DOUBLE_DIGITS: u16 = 15;
 
 /// Returns the parts of a column name.
-pub fn column_name(expr: &Expr) -> Option<&[Ident]> {
+pub(super) fn column_name(expr: &Expr) -> Option<&[Ident]> {
     match expr {
         Expr::Identifier(name) => Some(std::slice::from_ref(name)),
         Expr::CompoundIdentifier(parts) => Some(parts),
@@ -25,7 +25,7 @@ pub fn column_name(expr: &Expr) -> Option<&[Ident]> {
 }
 
 /// Describes a computed column for an engine.
-pub fn computed_column(engine: Engine, name: &str, kind: Kind) -> Column {
+pub(crate) fn computed_column(engine: Engine, name: &str, kind: Kind) -> Column {
     let mut column = Column::new(name, "", kind.canonical());
     if let Some((_, native)) = engine
         .dialect()
@@ -38,7 +38,7 @@ pub fn computed_column(engine: Engine, name: &str, kind: Kind) -> Column {
 
 impl Context<'_> {
     /// Finds a column in one scope.
-    pub fn find_field(&self, scope: &Scope<'_>, parts: &[Ident]) -> Result<Option<usize>> {
+    pub(crate) fn find_field(&self, scope: &Scope<'_>, parts: &[Ident]) -> Result<Option<usize>> {
         let mut names = parts.iter().rev().map(|part| self.name(part));
         let (name, table) = (names.next().unwrap_or_default(), names.next());
         let is_table = |other: &String| {
@@ -58,7 +58,7 @@ impl Context<'_> {
         }
     }
 
-    pub fn resolve_column(&mut self, parts: &[Ident]) -> Result<Value> {
+    pub(crate) fn resolve_column(&mut self, parts: &[Ident]) -> Result<Value> {
         let name = parts.last().map(|part| self.name(part)).unwrap_or_default();
         if let Some(tables) = self.table {
             return self.own_column(tables, &name);
@@ -120,7 +120,7 @@ impl Context<'_> {
         self.table_column(tables, (source, target), sql)
     }
 
-    pub fn table_column(
+    pub(crate) fn table_column(
         &mut self,
         tables: (&TableSchema, &TableSchema),
         (source, target): (&Column, &Column),
@@ -163,7 +163,7 @@ impl Context<'_> {
     }
 
     /// Reads a column of a subquery or view.
-    pub fn derived_column(&mut self, inner: &Value, sql: String) -> Result<Value> {
+    pub(crate) fn derived_column(&mut self, inner: &Value, sql: String) -> Result<Value> {
         if let Some((pair, _)) = &inner.column {
             return self.read_column(pair.clone(), sql);
         }
@@ -275,7 +275,11 @@ impl Context<'_> {
         Ok(local.unwrap_or_else(|| stored.clone()))
     }
 
-    pub fn adapt_exact_number(&mut self, pair: &ColumnPair, stored: &Value) -> Result<Value> {
+    pub(crate) fn adapt_exact_number(
+        &mut self,
+        pair: &ColumnPair,
+        stored: &Value,
+    ) -> Result<Value> {
         use CanonicalType as T;
         let from = Kind::from_canonical(&pair.source.canonical);
         let to = Kind::from_canonical(&pair.target.canonical);
@@ -313,7 +317,10 @@ impl Context<'_> {
     }
 
     /// Gives the outputs of a view their final types. Returns the source and target columns.
-    pub fn view_columns(&mut self, outputs: &mut [Output]) -> Result<(Vec<Column>, Vec<Column>)> {
+    pub(crate) fn view_columns(
+        &mut self,
+        outputs: &mut [Output],
+    ) -> Result<(Vec<Column>, Vec<Column>)> {
         let names = self.output_names(outputs);
         let mut columns = Vec::new();
         for (Output { name, value }, target_name) in outputs.iter_mut().zip(names) {
@@ -349,7 +356,7 @@ impl Context<'_> {
 }
 
 /// Returns the fractional second digits of a type.
-pub fn fraction(canonical: &CanonicalType) -> u8 {
+pub(super) fn fraction(canonical: &CanonicalType) -> u8 {
     use CanonicalType as T;
     match canonical {
         T::Time { fraction } | T::DateTime { fraction } | T::Timestamp { fraction } => *fraction,

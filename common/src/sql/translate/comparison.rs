@@ -14,7 +14,7 @@ use crate::schema::CanonicalType;
 
 /// The purpose for which values are compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Usage {
+pub(super) enum Usage {
     /// `=` and IN, which may normalize their operands.
     Equality,
     /// GROUP BY, DISTINCT and others, which return one of the equal values.
@@ -37,7 +37,7 @@ fn comparison_symbol(operator: &BinaryOperator) -> Option<&'static str> {
 impl<'a> Context<'a> {
     /// Translates an operand of a predicate. The engines and the parser disagree on the precedence
     /// among predicates, so a nested one needs parentheses.
-    pub fn operand(&mut self, expr: &'a Expr) -> Result<Value> {
+    pub(super) fn operand(&mut self, expr: &'a Expr) -> Result<Value> {
         let is_ambiguous = match expr {
             Expr::BinaryOp { op, .. } => {
                 comparison_symbol(op).is_some()
@@ -57,7 +57,7 @@ impl<'a> Context<'a> {
         self.expr(expr)
     }
 
-    pub fn predicate(&mut self, expr: &'a Expr) -> Result<Value> {
+    pub(super) fn predicate(&mut self, expr: &'a Expr) -> Result<Value> {
         let (template, operand) = match expr {
             Expr::IsNull(operand) => ("({0} IS NULL)", self.null_test_operand(operand)),
             Expr::IsNotNull(operand) => ("({0} IS NOT NULL)", self.expr(operand)),
@@ -118,7 +118,7 @@ impl<'a> Context<'a> {
         self.build(template, &[&operand?], Kind::Boolean)
     }
 
-    pub fn binary_predicate(
+    pub(crate) fn binary_predicate(
         &mut self,
         left: &'a Expr,
         operator: &BinaryOperator,
@@ -149,7 +149,7 @@ impl<'a> Context<'a> {
         }
     }
 
-    pub fn compare(&mut self, left: &Value, symbol: &str, right: &Value) -> Result<Value> {
+    pub(super) fn compare(&mut self, left: &Value, symbol: &str, right: &Value) -> Result<Value> {
         let usage = if matches!(symbol, "=" | "<>") {
             Usage::Equality
         } else {
@@ -238,7 +238,7 @@ impl<'a> Context<'a> {
     }
 
     /// Adapts values so that the target compares them as the source does.
-    pub fn comparable(&mut self, values: &[Value], usage: Usage) -> Result<Vec<Value>> {
+    pub(super) fn comparable(&mut self, values: &[Value], usage: Usage) -> Result<Vec<Value>> {
         if usage != Usage::Order && are_mapped_one_to_one(values) {
             return Ok(values.to_vec());
         }
@@ -368,12 +368,12 @@ impl<'a> Context<'a> {
         values.iter().map(coerce).collect()
     }
 
-    pub fn source_collation(&self, values: &[Value]) -> Collation {
+    pub(crate) fn source_collation(&self, values: &[Value]) -> Collation {
         merge_collations(values.iter().map(|value| value.source_collation))
             .unwrap_or(self.source.literal_collation)
     }
 
-    pub fn collation_caveat(&mut self) {
+    pub(crate) fn collation_caveat(&mut self) {
         self.caveat("it compares text in a collation that ignores case, accents or trailing spaces, which the target does not reproduce exactly");
     }
 
@@ -446,7 +446,7 @@ impl<'a> Context<'a> {
     }
 
     /// Makes the target compare text exactly, and if `ordered`, by code point.
-    pub fn collate_binary(&mut self, values: &mut [Value], ordered: bool) -> Result<()> {
+    pub(crate) fn collate_binary(&mut self, values: &mut [Value], ordered: bool) -> Result<()> {
         let target = merge_collations(values.iter().map(|value| value.target_collation))
             .unwrap_or(self.target.literal_collation);
         if target.is_exact() && (!ordered || target.sorts_by_code_point) {
@@ -465,7 +465,7 @@ impl<'a> Context<'a> {
     }
 
     /// Adapts an expression whose values are compared with each other.
-    pub fn key(&mut self, value: &Value, usage: Usage) -> Result<Value> {
+    pub(super) fn key(&mut self, value: &Value, usage: Usage) -> Result<Value> {
         if value.literal.is_some() {
             return Ok(value.clone());
         }
@@ -484,7 +484,7 @@ impl<'a> Context<'a> {
     }
 
     /// Returns an ORDER BY item, or `None` for a constant, which the target would take for a position.
-    pub fn sort_key(&mut self, value: &Value, item: &OrderByExpr) -> Result<Option<String>> {
+    pub(crate) fn sort_key(&mut self, value: &Value, item: &OrderByExpr) -> Result<Option<String>> {
         let descending = match (&item.options.sort, &item.with_fill) {
             (None | Some(OrderBySort::Asc), None) => false,
             (Some(OrderBySort::Desc), None) => true,

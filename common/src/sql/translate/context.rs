@@ -16,17 +16,17 @@ use crate::schema::{TableRef, TableSchema};
 /// doubles the size with each level of nesting.
 const WORK_MAX: usize = 16 << 20;
 /// The work charged for a syntax node or a column.
-pub const NODE_WORK: usize = 256;
+pub(crate) const NODE_WORK: usize = 256;
 const OUTPUT_BYTES_MAX: usize = 512 << 10;
 
 /// A query named by WITH.
-pub struct CommonTable {
+pub(super) struct CommonTable {
     pub name: String,
     pub target_name: String,
     pub outputs: Vec<Output>,
 }
 
-pub struct Context<'a> {
+pub(super) struct Context<'a> {
     pub from: Server<'a>,
     pub to: Server<'a>,
     pub source: &'static Semantics,
@@ -64,7 +64,7 @@ pub struct Context<'a> {
 }
 
 impl<'a> Context<'a> {
-    pub fn new(
+    pub(super) fn new(
         Translator { from, to }: Translator<'a>,
         input: &'a str,
         relations: &'a Relations,
@@ -98,27 +98,27 @@ impl<'a> Context<'a> {
         }
     }
 
-    pub fn source_is_strict(&self) -> bool {
+    pub(crate) fn source_is_strict(&self) -> bool {
         self.source.typing == Typing::Strict
     }
 
-    pub fn source_is_dynamic(&self) -> bool {
+    pub(crate) fn source_is_dynamic(&self) -> bool {
         self.source.typing == Typing::Dynamic
     }
 
-    pub fn target_is_dynamic(&self) -> bool {
+    pub(crate) fn target_is_dynamic(&self) -> bool {
         self.target.typing == Typing::Dynamic
     }
 
-    pub fn is_same_engine(&self) -> bool {
+    pub(crate) fn is_same_engine(&self) -> bool {
         self.from.engine == self.to.engine
     }
 
-    pub fn caveat(&mut self, caveat: impl Into<String>) {
+    pub(super) fn caveat(&mut self, caveat: impl Into<String>) {
         self.caveats.insert(caveat.into());
     }
 
-    pub fn all_caveats(&self) -> Vec<String> {
+    pub(crate) fn all_caveats(&self) -> Vec<String> {
         let mut caveats = self.caveats.clone();
         if self.case_conversions.contains(&true) {
             caveats
@@ -128,14 +128,14 @@ impl<'a> Context<'a> {
     }
 
     /// Refuses a construct whose result depends on more than the row, where the target forbids it.
-    pub fn require_mutable(&self, dependency: &str) -> Result<()> {
+    pub(crate) fn require_mutable(&self, dependency: &str) -> Result<()> {
         match self.purpose {
             None | Some(Purpose::Default(_)) => Ok(()),
             Some(_) => refuse(format!("it depends on {dependency}")),
         }
     }
 
-    pub fn charge(&mut self, work: usize) -> Result<()> {
+    pub(super) fn charge(&mut self, work: usize) -> Result<()> {
         self.work = self.work.saturating_add(work);
         if self.work > WORK_MAX {
             too_complex()
@@ -145,7 +145,7 @@ impl<'a> Context<'a> {
     }
 
     /// Accounts for SQL that was built.
-    pub fn charge_sql(&mut self, sql: &str) -> Result<()> {
+    pub(crate) fn charge_sql(&mut self, sql: &str) -> Result<()> {
         if sql.len() > OUTPUT_BYTES_MAX {
             too_complex()
         } else {
@@ -154,7 +154,10 @@ impl<'a> Context<'a> {
     }
 
     /// Runs one level of recursion.
-    pub fn nested<T>(&mut self, translate: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
+    pub(super) fn nested<T>(
+        &mut self,
+        translate: impl FnOnce(&mut Self) -> Result<T>,
+    ) -> Result<T> {
         self.charge(NODE_WORK)?;
         if self.depth == NESTING_MAX {
             return too_complex();
@@ -165,25 +168,25 @@ impl<'a> Context<'a> {
         result
     }
 
-    pub fn name(&self, ident: &Ident) -> String {
+    pub(super) fn name(&self, ident: &Ident) -> String {
         parse::name(ident, self.from.engine)
     }
 
     /// Compares column names as the source does.
-    pub fn same_name(&self, left: &str, right: &str) -> bool {
+    pub(super) fn same_name(&self, left: &str, right: &str) -> bool {
         self.from.engine.facts().names.alike(left, right)
     }
 
-    pub fn same_table_name(&self, left: &str, right: &str) -> bool {
+    pub(crate) fn same_table_name(&self, left: &str, right: &str) -> bool {
         left == right
             || (self.from.engine.facts().names.folds_tables && self.same_name(left, right))
     }
 
-    pub fn quote(&self, name: &str) -> String {
+    pub(super) fn quote(&self, name: &str) -> String {
         self.to.engine.facts().lexis.quoted(name)
     }
 
-    pub fn string(&self, text: &str) -> Result<Value> {
+    pub(super) fn string(&self, text: &str) -> Result<Value> {
         if text.contains('\0') {
             return refuse("a string contains a NUL character");
         }
@@ -194,7 +197,7 @@ impl<'a> Context<'a> {
         Ok(Value::constant(format!("'{escaped}'"), Kind::Text, text))
     }
 
-    pub fn template(&self, operation: Operation) -> Result<&'static str> {
+    pub(super) fn template(&self, operation: Operation) -> Result<&'static str> {
         if let Some(template) = self
             .to
             .engine
@@ -215,7 +218,7 @@ impl<'a> Context<'a> {
         refuse(format!("the target has no portable {missing}"))
     }
 
-    pub fn apply(
+    pub(super) fn apply(
         &mut self,
         operation: Operation,
         operands: &[&Value],
@@ -226,7 +229,12 @@ impl<'a> Context<'a> {
 
     /// Fills in a template, which must not contain names or strings from the input. The result
     /// inherits the properties of its operands.
-    pub fn build(&mut self, template: &str, operands: &[&Value], kind: Kind) -> Result<Value> {
+    pub(super) fn build(
+        &mut self,
+        template: &str,
+        operands: &[&Value],
+        kind: Kind,
+    ) -> Result<Value> {
         let texts: Vec<&str> = operands
             .iter()
             .map(|operand| operand.sql.as_str())
@@ -252,7 +260,7 @@ impl<'a> Context<'a> {
     }
 
     /// Adds a caveat if a value is inexact, before an operation that magnifies a small difference.
-    pub fn require_exact(&mut self, value: &Value) {
+    pub(crate) fn require_exact(&mut self, value: &Value) {
         match value.fidelity {
             Fidelity::Exact => {}
             Fidelity::Unordered => {
@@ -262,14 +270,16 @@ impl<'a> Context<'a> {
         }
     }
 
-    pub fn rounding_caveat(&mut self) {
+    pub(crate) fn rounding_caveat(&mut self) {
         self.caveat("it depends on the last digits of a number that the engines round differently");
     }
 }
 
 /// Returns the collation of an operation. Engines choose differently among collations that disagree,
 /// so nothing is assumed about the result.
-pub fn merge_collations(collations: impl Iterator<Item = Option<Collation>>) -> Option<Collation> {
+pub(crate) fn merge_collations(
+    collations: impl Iterator<Item = Option<Collation>>,
+) -> Option<Collation> {
     collations.flatten().reduce(|left, right| Collation {
         is_insensitive: left.is_insensitive
             || right.is_insensitive

@@ -12,7 +12,7 @@ use crate::engine::sql_dialect::{
 use crate::row::canonical_text::canonical_uuid;
 use crate::schema::CanonicalType;
 
-pub fn no_conversion<T>(value: &Value, kind: Kind) -> Result<T> {
+pub(crate) fn no_conversion<T>(value: &Value, kind: Kind) -> Result<T> {
     refuse(format!(
         "it uses {value} as {kind}, which the engines convert differently"
     ))
@@ -42,7 +42,7 @@ impl Context<'_> {
         ordered(left, right).or_else(|| ordered(right, left))
     }
 
-    pub fn result_kind(&self, values: &[Value]) -> Result<Kind> {
+    pub(crate) fn result_kind(&self, values: &[Value]) -> Result<Kind> {
         let mut kind = Kind::Null;
         for value in values {
             kind = match self.common_kind(kind, value.kind) {
@@ -57,7 +57,7 @@ impl Context<'_> {
     }
 
     /// Converts alternative results, such as the branches of CASE, to one type.
-    pub fn unify(&mut self, values: &[Value]) -> Result<(Vec<Value>, Kind)> {
+    pub(crate) fn unify(&mut self, values: &[Value]) -> Result<(Vec<Value>, Kind)> {
         let kind = self.result_kind(values)?;
         let mut converted = Vec::new();
         for value in values {
@@ -73,7 +73,7 @@ impl Context<'_> {
     }
 
     /// Applies an implicit conversion of the source.
-    pub fn convert(&mut self, value: &Value, kind: Kind) -> Result<Value> {
+    pub(super) fn convert(&mut self, value: &Value, kind: Kind) -> Result<Value> {
         use Kind as K;
         match (value.kind, kind) {
             (from, to) if from == to => Ok(value.clone()),
@@ -143,7 +143,7 @@ impl Context<'_> {
     }
 
     /// Reads a string literal as a constant of another type.
-    pub fn parse_literal(&mut self, text: &str, kind: Kind) -> Result<Value> {
+    pub(super) fn parse_literal(&mut self, text: &str, kind: Kind) -> Result<Value> {
         let string = self.string(text)?;
         match kind {
             _ if kind.is_number() => self.number(text),
@@ -155,14 +155,14 @@ impl Context<'_> {
         }
     }
 
-    pub fn cast_type(&self, data_type: &DataType) -> Option<CastType> {
+    pub(crate) fn cast_type(&self, data_type: &DataType) -> Option<CastType> {
         self.from
             .engine
             .sql_dialect()
             .cast_type(&data_type.to_string().to_ascii_lowercase())
     }
 
-    pub fn cast(&mut self, value: &Value, data_type: &DataType) -> Result<Value> {
+    pub(super) fn cast(&mut self, value: &Value, data_type: &DataType) -> Result<Value> {
         let mut result = match self.cast_type(data_type) {
             Some(CastType::Canonical(canonical))
                 if Kind::from_canonical(&canonical) != Kind::Opaque =>
@@ -243,7 +243,7 @@ impl Context<'_> {
         }
     }
 
-    pub fn cast_to_integer(&mut self, value: &Value) -> Result<Value> {
+    pub(crate) fn cast_to_integer(&mut self, value: &Value) -> Result<Value> {
         let integral = match value.kind {
             Kind::Text if value.is_digits => value.clone(),
             Kind::Decimal(_) | Kind::Float if self.source_is_dynamic() => {
@@ -266,7 +266,7 @@ impl Context<'_> {
         })
     }
 
-    pub fn cast_to_text(&mut self, value: &Value, max_chars: Option<u32>) -> Result<Value> {
+    pub(crate) fn cast_to_text(&mut self, value: &Value, max_chars: Option<u32>) -> Result<Value> {
         let is_text = |canonical: &CanonicalType| matches!(canonical, CanonicalType::Text { .. });
         let mut text = match (value.kind, value.pair()) {
             (Kind::PaddedText, _) => self.apply(Operation::TrimEnd, &[value], Kind::Text)?,

@@ -8,7 +8,7 @@ use super::value::{Fidelity, Kind, Value};
 use super::{Result, unsupported};
 use crate::engine::sql_dialect::{JsonFunction, Operation, Typing};
 
-pub fn without_parentheses(mut expr: &Expr) -> &Expr {
+pub(crate) fn without_parentheses(mut expr: &Expr) -> &Expr {
     while let Expr::Nested(inner) = expr {
         expr = inner;
     }
@@ -16,7 +16,7 @@ pub fn without_parentheses(mut expr: &Expr) -> &Expr {
 }
 
 /// Returns the operands of a chain of an associative operator, without recursion.
-pub fn chain_operands<'a>(expr: &'a Expr, operator: &BinaryOperator) -> Vec<&'a Expr> {
+pub(crate) fn chain_operands<'a>(expr: &'a Expr, operator: &BinaryOperator) -> Vec<&'a Expr> {
     let (mut operands, mut pending) = (Vec::new(), vec![expr]);
     while let Some(expr) = pending.pop() {
         match without_parentheses(expr) {
@@ -30,7 +30,7 @@ pub fn chain_operands<'a>(expr: &'a Expr, operator: &BinaryOperator) -> Vec<&'a 
 }
 
 impl<'a> Context<'a> {
-    pub fn expr(&mut self, expr: &'a Expr) -> Result<Value> {
+    pub(super) fn expr(&mut self, expr: &'a Expr) -> Result<Value> {
         let ungrouped = self.scope.ungrouped.len();
         let (expr, first_operand) = (without_parentheses(expr), self.evaluated.len());
         let value = self.nested(|this| this.dispatch(expr))?;
@@ -39,7 +39,10 @@ impl<'a> Context<'a> {
         Ok(self.substitute_group_key(value, ungrouped))
     }
 
-    pub fn exprs(&mut self, exprs: impl IntoIterator<Item = &'a Expr>) -> Result<Vec<Value>> {
+    pub(crate) fn exprs(
+        &mut self,
+        exprs: impl IntoIterator<Item = &'a Expr>,
+    ) -> Result<Vec<Value>> {
         let mut values = Vec::new();
         for expr in exprs {
             values.push(self.expr(expr)?);
@@ -47,7 +50,7 @@ impl<'a> Context<'a> {
         Ok(values)
     }
 
-    pub fn condition(&mut self, expr: &'a Expr) -> Result<Value> {
+    pub(super) fn condition(&mut self, expr: &'a Expr) -> Result<Value> {
         let value = self.expr(expr)?;
         self.convert(&value, Kind::Boolean)
     }
@@ -100,7 +103,7 @@ impl<'a> Context<'a> {
         }
     }
 
-    pub fn literal(&mut self, literal: &ast::Value) -> Result<Value> {
+    pub(super) fn literal(&mut self, literal: &ast::Value) -> Result<Value> {
         match literal {
             ast::Value::Null => Ok(Value::null()),
             ast::Value::Boolean(true) => Ok(Value::constant("TRUE", Kind::Boolean, "1")),
@@ -113,7 +116,7 @@ impl<'a> Context<'a> {
         }
     }
 
-    pub fn number(&mut self, text: &str) -> Result<Value> {
+    pub(super) fn number(&mut self, text: &str) -> Result<Value> {
         const DIGITS_MAX: usize = 30;
         if let Ok(integer) = text.parse() {
             return Ok(Value::integer(integer));
@@ -148,7 +151,7 @@ impl<'a> Context<'a> {
         self.minus(&value)
     }
 
-    pub fn negate_if(&mut self, negated: bool, condition: Value) -> Result<Value> {
+    pub(crate) fn negate_if(&mut self, negated: bool, condition: Value) -> Result<Value> {
         if negated {
             self.build("(NOT {0})", &[&condition], Kind::Boolean)
         } else {
@@ -225,7 +228,7 @@ impl<'a> Context<'a> {
     }
 
     /// Builds a CASE expression. A result without a condition is the ELSE branch.
-    pub fn choose(&mut self, conditions: &[Value], results: &[Value]) -> Result<Value> {
+    pub(super) fn choose(&mut self, conditions: &[Value], results: &[Value]) -> Result<Value> {
         let (mut branches, kind) = self.unify(results)?;
         for (position, branch) in branches.iter_mut().enumerate() {
             branch.sql = match conditions.get(position) {

@@ -27,7 +27,7 @@ enum Optional {
 }
 
 impl<'a> Context<'a> {
-    pub fn table_list(&mut self, items: &'a [TableWithJoins]) -> Result<String> {
+    pub(super) fn table_list(&mut self, items: &'a [TableWithJoins]) -> Result<String> {
         let mut parts = Vec::new();
         for item in items {
             // In SQLite, a comma has the same precedence as JOIN.
@@ -137,7 +137,7 @@ impl<'a> Context<'a> {
     }
 
     /// Returns one entry for each operand of AND.
-    pub fn equalities(&self, condition: &Expr) -> Result<Vec<Equality>> {
+    pub(crate) fn equalities(&self, condition: &Expr) -> Result<Vec<Equality>> {
         let mut equalities = Vec::new();
         for term in chain_operands(condition, &BinaryOperator::And) {
             let mut equality = None;
@@ -163,7 +163,7 @@ impl<'a> Context<'a> {
         Ok(equalities)
     }
 
-    pub fn record_equalities(&mut self, equalities: &[Equality]) {
+    pub(crate) fn record_equalities(&mut self, equalities: &[Equality]) {
         for &(left, right) in equalities.iter().flatten() {
             let both = [(left, right), (right, left)].map(|(from, to)| Dependency {
                 from: vec![from],
@@ -224,7 +224,7 @@ impl<'a> Context<'a> {
         }
     }
 
-    pub fn alias_columns(&self, alias: Option<&TableAlias>) -> Vec<String> {
+    pub(crate) fn alias_columns(&self, alias: Option<&TableAlias>) -> Vec<String> {
         alias
             .iter()
             .flat_map(|alias| &alias.columns)
@@ -232,7 +232,7 @@ impl<'a> Context<'a> {
             .collect()
     }
 
-    pub fn name_parts(&self, name: &ObjectName) -> Result<Vec<String>> {
+    pub(crate) fn name_parts(&self, name: &ObjectName) -> Result<Vec<String>> {
         let parts = name
             .0
             .iter()

@@ -13,16 +13,16 @@ use crate::schema::Engine;
 const INPUT_BYTES_MAX: usize = 256 << 10;
 const TREE_HEIGHT_MAX: usize = 500;
 /// The catalogs enclose every join in parentheses, and MySQL allows 61 tables in a join.
-pub const NESTING_MAX: usize = 80;
+pub(crate) const NESTING_MAX: usize = 80;
 
-pub struct ParsedView {
+pub(super) struct ParsedView {
     /// The explicit column names, if any.
     pub columns: Vec<String>,
     pub query: Box<Query>,
     pub has_check_option: bool,
 }
 
-pub fn too_complex<T>() -> Result<T> {
+pub(crate) fn too_complex<T>() -> Result<T> {
     refuse("it is too long or too deeply nested to translate")
 }
 
@@ -35,21 +35,21 @@ fn syntax_error(error: impl Into<ParserError>) -> Untranslatable {
 }
 
 /// Returns the name that an identifier denotes.
-pub fn name(ident: &Ident, engine: Engine) -> String {
+pub(super) fn name(ident: &Ident, engine: Engine) -> String {
     match (ident.quote_style, engine.sql_dialect().semantics().typing) {
         (None, Typing::Strict) => ident.value.to_ascii_lowercase(),
         _ => ident.value.clone(),
     }
 }
 
-pub fn expression(sql: &str, engine: Engine) -> Result<Expr> {
+pub(super) fn expression(sql: &str, engine: Engine) -> Result<Expr> {
     let mut parser = parser(sql, engine)?;
     let expr = parser.parse_expr().map_err(syntax_error)?;
     parser.expect_token(&Token::EOF).map_err(syntax_error)?;
     Ok(expr)
 }
 
-pub fn view(sql: &str, engine: Engine) -> Result<ParsedView> {
+pub(super) fn view(sql: &str, engine: Engine) -> Result<ParsedView> {
     let mut header = engine.syntax().tokens(sql);
     let Some(kind) =
         header.find(|token| token.is_keyword("view") || token.is_keyword("materialized"))

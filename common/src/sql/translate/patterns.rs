@@ -11,7 +11,7 @@ use super::{Result, unsupported};
 use crate::engine::sql_dialect::Operation;
 
 impl<'a> Context<'a> {
-    pub fn like(
+    pub(super) fn like(
         &mut self,
         operand: &'a Expr,
         pattern: &'a Expr,

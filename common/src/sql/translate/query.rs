@@ -13,7 +13,7 @@ use super::{Result, refuse, unsupported};
 
 impl QueryBody {
     /// Applies a list of column names, which may be empty.
-    pub fn rename(&mut self, names: Vec<String>) -> Result<()> {
+    pub(super) fn rename(&mut self, names: Vec<String>) -> Result<()> {
         if names.len() > self.outputs.len() {
             return refuse("it names more columns than it selects");
         }
@@ -25,7 +25,7 @@ impl QueryBody {
 }
 
 impl<'a> Context<'a> {
-    pub fn query(&mut self, query: &'a Query) -> Result<QueryBody> {
+    pub(super) fn query(&mut self, query: &'a Query) -> Result<QueryBody> {
         self.nested(|this| this.query_clauses(query, true))
     }
 
@@ -237,7 +237,7 @@ impl<'a> Context<'a> {
     }
 
     /// Returns a query that selects all columns from `body`.
-    pub fn enclose(&mut self, body: &QueryBody) -> Result<QueryBody> {
+    pub(crate) fn enclose(&mut self, body: &QueryBody) -> Result<QueryBody> {
         let sql = self.render(body)?;
         self.select_from(&sql, &body.outputs)
     }
@@ -253,7 +253,7 @@ impl<'a> Context<'a> {
     }
 
     /// Returns the outputs of a query as an enclosing query reads them.
-    pub fn read_outputs(&mut self, outputs: &[Output], alias: &str) -> Result<Vec<Output>> {
+    pub(crate) fn read_outputs(&mut self, outputs: &[Output], alias: &str) -> Result<Vec<Output>> {
         let mut columns = Vec::new();
         for (output, name) in outputs.iter().zip(self.output_names(outputs)) {
             let value =
@@ -266,7 +266,7 @@ impl<'a> Context<'a> {
         Ok(columns)
     }
 
-    pub fn render(&mut self, body: &QueryBody) -> Result<String> {
+    pub(super) fn render(&mut self, body: &QueryBody) -> Result<String> {
         let items = body.outputs.iter().zip(self.output_names(&body.outputs));
         let items: Vec<String> = items
             .map(|(output, name)| format!("{} AS {}", output.value.selected(), self.quote(&name)))
@@ -277,7 +277,7 @@ impl<'a> Context<'a> {
     }
 
     /// Returns the names of a query's columns on the target.
-    pub fn output_names(&self, outputs: &[Output]) -> Vec<String> {
+    pub(crate) fn output_names(&self, outputs: &[Output]) -> Vec<String> {
         let mut taken = BTreeSet::new();
         outputs
             .iter()
@@ -286,7 +286,7 @@ impl<'a> Context<'a> {
     }
 
     /// Returns a quoted alias that no other table in the statement has.
-    pub fn table_alias(&mut self, wanted: &str) -> String {
+    pub(crate) fn table_alias(&mut self, wanted: &str) -> String {
         let mut taken = std::mem::take(&mut self.table_aliases);
         let alias = self.unique_name(wanted, "table", &mut taken);
         self.table_aliases = taken;
@@ -313,7 +313,7 @@ impl<'a> Context<'a> {
         Ok(body)
     }
 
-    pub fn scalar_subquery(&mut self, query: &'a Query) -> Result<Value> {
+    pub(crate) fn scalar_subquery(&mut self, query: &'a Query) -> Result<Value> {
         let body = self.single_column(query)?;
         if self.source_is_dynamic() && query.limit_clause.is_none() && !body.is_single_row {
             self.caveat("a subquery that returns several rows is an error only on the target");
@@ -326,13 +326,13 @@ impl<'a> Context<'a> {
         Ok(value)
     }
 
-    pub fn exists(&mut self, query: &'a Query, negated: bool) -> Result<Value> {
+    pub(super) fn exists(&mut self, query: &'a Query, negated: bool) -> Result<Value> {
         let body = self.query_clauses(query, false)?;
         let exists = Value::new(format!("(EXISTS ({}))", self.render(&body)?), Kind::Boolean);
         self.negate_if(negated, exists)
     }
 
-    pub fn in_subquery(
+    pub(crate) fn in_subquery(
         &mut self,
         operand: &'a Expr,
         query: &'a Query,

@@ -53,7 +53,7 @@ impl Relations {
         self.add_table(source, target, true, TimeZones::new());
     }
 
-    pub fn add_view(&mut self, source: TableRef, target: TableRef, view: &TranslatedView) {
+    pub(crate) fn add_view(&mut self, source: TableRef, target: TableRef, view: &TranslatedView) {
         self.insert(source, target, Definition::View(view.clone()));
     }
 

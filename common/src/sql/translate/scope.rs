@@ -7,7 +7,7 @@ use sqlparser::ast::Expr;
 use super::value::Value;
 
 /// A column of an item in the FROM clause.
-pub struct Field {
+pub(super) struct Field {
     /// The source name or alias of the item.
     pub table: String,
     pub name: String,
@@ -17,14 +17,14 @@ pub struct Field {
 }
 
 /// Rows that agree in the fields `from` also agree in the fields `to`.
-pub struct Dependency {
+pub(super) struct Dependency {
     pub from: Vec<usize>,
     pub to: Vec<usize>,
 }
 
 /// Fields are identified by their index in `fields`.
 #[derive(Default)]
-pub struct Scope<'a> {
+pub(super) struct Scope<'a> {
     pub fields: Vec<Field>,
     /// The items that have columns on the source that are missing from `fields`.
     pub partial_tables: Vec<String>,
@@ -40,7 +40,7 @@ pub struct Scope<'a> {
 
 impl Scope<'_> {
     /// Returns all fields that have one value per group, given the fields in GROUP BY.
-    pub fn determined_by(&self, grouped: &[usize]) -> BTreeSet<usize> {
+    pub(crate) fn determined_by(&self, grouped: &[usize]) -> BTreeSet<usize> {
         let mut known: BTreeSet<usize> = grouped.iter().copied().collect();
         let mut pending: Vec<&Dependency> = self.dependencies.iter().collect();
         loop {

@@ -54,7 +54,7 @@ fn has_only_standard_clauses(select: &Select) -> bool {
 
 impl<'a> Context<'a> {
     /// Returns the query and the value of each ORDER BY item.
-    pub fn select(
+    pub(super) fn select(
         &mut self,
         select: &'a Select,
         order: &'a [OrderByExpr],
@@ -136,7 +136,11 @@ impl<'a> Context<'a> {
     }
 
     /// Resolves an ORDER BY item that is a position or the name of an output.
-    pub fn named_output(&mut self, expr: &Expr, outputs: &[Output]) -> Result<Option<Value>> {
+    pub(crate) fn named_output(
+        &mut self,
+        expr: &Expr,
+        outputs: &[Output],
+    ) -> Result<Option<Value>> {
         let output = match column_name(expr) {
             Some([name]) => outputs
                 .iter()
@@ -227,7 +231,7 @@ impl<'a> Context<'a> {
     }
 
     /// Translates an expression of the select list, which cannot refer to the list's aliases.
-    pub fn select_item(&mut self, expr: &'a Expr) -> Result<Value> {
+    pub(crate) fn select_item(&mut self, expr: &'a Expr) -> Result<Value> {
         let aliases = std::mem::take(&mut self.scope.aliases);
         let value = self.expr(expr);
         self.scope.aliases = aliases;
@@ -236,7 +240,7 @@ impl<'a> Context<'a> {
 
     /// Replaces a GROUP BY expression by its key. `ungrouped` is the number of ungrouped fields
     /// before the expression was translated.
-    pub fn substitute_group_key(&mut self, value: Value, ungrouped: usize) -> Value {
+    pub(crate) fn substitute_group_key(&mut self, value: Value, ungrouped: usize) -> Value {
         let Some((_, key)) = self
             .scope
             .group_keys

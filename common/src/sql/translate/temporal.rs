@@ -11,7 +11,7 @@ use super::value::{Clock, Kind, Value};
 use super::{Purpose, Result, unsupported};
 use crate::engine::sql_dialect::{DateField, Operation, TimeFunction, Typing, Zone};
 
-pub const SECONDS_PER_DAY: i64 = 86_400;
+pub(super) const SECONDS_PER_DAY: i64 = 86_400;
 /// The notation of a timestamp, in which `0` stands for any digit.
 const NOTATION: &str = "0000-00-00 00:00:00.000000";
 const DATE_LENGTH: usize = 10;
@@ -39,7 +39,7 @@ fn is_canonical(text: &str) -> bool {
 }
 
 /// Parses an interval of one unit, such as `-3 days`, or of the form `01:30:00`.
-pub fn parse_interval(text: &str) -> Option<(Operation, i64)> {
+pub(crate) fn parse_interval(text: &str) -> Option<(Operation, i64)> {
     if let [hours, minutes, seconds] = text
         .split(':')
         .map(str::parse::<u16>)
@@ -102,7 +102,7 @@ fn named_field(name: &str) -> Result<DateField> {
 }
 
 impl<'a> Context<'a> {
-    pub fn now(&mut self, zone: Zone, fraction: u8) -> Result<Value> {
+    pub(super) fn now(&mut self, zone: Zone, fraction: u8) -> Result<Value> {
         self.read_clock(Clock {
             zone,
             fraction,
@@ -129,7 +129,7 @@ impl<'a> Context<'a> {
         })
     }
 
-    pub fn clock_sql(&mut self, clock: &Clock, zone: Zone) -> Result<String> {
+    pub(crate) fn clock_sql(&mut self, clock: &Clock, zone: Zone) -> Result<String> {
         self.require_mutable("the current time")?;
         self.volatile = true;
         if zone == Zone::Session && self.target_is_dynamic() && self.purpose.is_none() {
@@ -154,7 +154,7 @@ impl<'a> Context<'a> {
         self.caveat("it uses the session's time zone on the source, but UTC on the target");
     }
 
-    pub fn require_session_zone(&mut self) -> Result<()> {
+    pub(crate) fn require_session_zone(&mut self) -> Result<()> {
         if !self.target.has_zoned_timestamps {
             self.time_zone_caveat();
         }
@@ -162,7 +162,12 @@ impl<'a> Context<'a> {
     }
 
     /// Converts between a local time and a point in time, if the target can.
-    pub fn at_time_zone(&mut self, value: &Value, zone: &str, kind: Kind) -> Result<Option<Value>> {
+    pub(crate) fn at_time_zone(
+        &mut self,
+        value: &Value,
+        zone: &str,
+        kind: Kind,
+    ) -> Result<Option<Value>> {
         let is_offset = zone.starts_with(['+', '-']);
         // The target would read a name such as CET as an abbreviation, which has a fixed offset.
         match self.template(Operation::AtTimeZone { is_offset }) {
@@ -182,7 +187,7 @@ impl<'a> Context<'a> {
     }
 
     /// Translates the operand of IS NULL.
-    pub fn null_test_operand(&mut self, operand: &'a Expr) -> Result<Value> {
+    pub(crate) fn null_test_operand(&mut self, operand: &'a Expr) -> Result<Value> {
         let value = self.expr(operand)?;
         if self.purpose.is_none()
             && self.source.typing == Typing::Coercing
@@ -204,7 +209,7 @@ impl<'a> Context<'a> {
     }
 
     /// Replaces the zero date by NULL, which is what the source computes from it.
-    pub fn without_zero_date(&mut self, date: &Value) -> Result<Value> {
+    pub(crate) fn without_zero_date(&mut self, date: &Value) -> Result<Value> {
         if self.may_be_zero_date(date) {
             self.apply(Operation::NullIfZeroDate, &[date], date.kind)
         } else {
@@ -212,13 +217,13 @@ impl<'a> Context<'a> {
         }
     }
 
-    pub fn text_date_caveat(&mut self) {
+    pub(crate) fn text_date_caveat(&mut self) {
         self.caveat(
             "the source compares timestamps as text, so that the result depends on their notation",
         );
     }
 
-    pub fn temporal_literal(&mut self, text: &str, kind: Kind) -> Result<Value> {
+    pub(crate) fn temporal_literal(&mut self, text: &str, kind: Kind) -> Result<Value> {
         if let (Some(utc), Kind::Timestamp) = (text.strip_suffix("+00"), kind) {
             let value = self.temporal_literal(utc, Kind::DateTime)?;
             let sql = self.apply(Operation::FromUtc, &[&value], kind)?.sql;
@@ -237,7 +242,7 @@ impl<'a> Context<'a> {
 
     /// Rewrites the comparison of a date with a bound, where the source compares both as text. Of
     /// two notations of the same time, the longer one is greater.
-    pub fn text_date_bound<'s>(
+    pub(crate) fn text_date_bound<'s>(
         &mut self,
         left: &Value,
         symbol: &'s str,
@@ -284,7 +289,7 @@ impl<'a> Context<'a> {
     }
 
     /// Converts between dates, timestamps and points in time, in the session's time zone.
-    pub fn convert_temporal(&mut self, value: &Value, kind: Kind) -> Result<Value> {
+    pub(crate) fn convert_temporal(&mut self, value: &Value, kind: Kind) -> Result<Value> {
         match (value.kind, kind, &value.clock) {
             (Kind::Timestamp, Kind::DateTime, Some(clock)) => self.read_clock(Clock {
                 zone: Zone::Session,
@@ -320,7 +325,7 @@ impl<'a> Context<'a> {
         }
     }
 
-    pub fn temporal_to_text(&mut self, value: &Value) -> Result<Value> {
+    pub(crate) fn temporal_to_text(&mut self, value: &Value) -> Result<Value> {
         let has_whole_seconds = match (&value.clock, value.pair()) {
             (Some(clock), _) => clock.fraction == 0,
             (None, pair) => pair.is_some_and(|pair| fraction(&pair.source.canonical) == 0),
@@ -333,7 +338,11 @@ impl<'a> Context<'a> {
         }
     }
 
-    pub fn time_function(&mut self, function: TimeFunction, arguments: &[Value]) -> Result<Value> {
+    pub(crate) fn time_function(
+        &mut self,
+        function: TimeFunction,
+        arguments: &[Value],
+    ) -> Result<Value> {
         use TimeFunction as F;
         match (function, arguments) {
             (F::Now(zone), []) => self.now(zone, if self.source_is_strict() { 6 } else { 0 }),
@@ -435,7 +444,7 @@ impl<'a> Context<'a> {
     }
 
     /// Evaluates the time that a function receives, with any modifiers after it. It defaults to now.
-    pub fn time_argument(&mut self, arguments: &[Value]) -> Result<Value> {
+    pub(crate) fn time_argument(&mut self, arguments: &[Value]) -> Result<Value> {
         let Some((first, modifiers)) = arguments.split_first() else {
             return self.now(Zone::Utc, 0);
         };
@@ -466,7 +475,11 @@ impl<'a> Context<'a> {
         Ok(value)
     }
 
-    pub fn shift(&mut self, value: &Value, (operation, count): (Operation, i64)) -> Result<Value> {
+    pub(super) fn shift(
+        &mut self,
+        value: &Value,
+        (operation, count): (Operation, i64),
+    ) -> Result<Value> {
         if let Some(mut clock) = value.clock.clone() {
             clock.shifts.push((operation, count));
             return self.read_clock(clock);
@@ -480,7 +493,11 @@ impl<'a> Context<'a> {
         Ok(shifted)
     }
 
-    pub fn extract_clause(&mut self, field: &DateTimeField, operand: &'a Expr) -> Result<Value> {
+    pub(crate) fn extract_clause(
+        &mut self,
+        field: &DateTimeField,
+        operand: &'a Expr,
+    ) -> Result<Value> {
         let field = named_field(&field.to_string())?;
         let value = self.expr(operand)?;
         let number = self.extract(field, &value)?;

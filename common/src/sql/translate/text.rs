@@ -6,7 +6,11 @@ use super::{Purpose, Result, refuse, unsupported};
 use crate::engine::sql_dialect::{Operation, Storage, TextFunction};
 
 impl Context<'_> {
-    pub fn text_function(&mut self, function: TextFunction, arguments: &[Value]) -> Result<Value> {
+    pub(crate) fn text_function(
+        &mut self,
+        function: TextFunction,
+        arguments: &[Value],
+    ) -> Result<Value> {
         use TextFunction as F;
         match (function, arguments) {
             (F::Concat { skips_nulls }, [_, ..]) => self.concat(arguments, skips_nulls),
@@ -85,7 +89,7 @@ impl Context<'_> {
         Ok(text)
     }
 
-    pub fn concat(&mut self, operands: &[Value], skips_nulls: bool) -> Result<Value> {
+    pub(super) fn concat(&mut self, operands: &[Value], skips_nulls: bool) -> Result<Value> {
         let mut parts = Vec::new();
         for operand in operands {
             if operand.kind == Kind::Label {

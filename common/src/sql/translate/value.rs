@@ -9,7 +9,7 @@ use crate::schema::{CanonicalType, Column};
 
 /// The type of an expression on the source. The target's SQL has the corresponding type.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Kind {
+pub(super) enum Kind {
     #[default]
     Null,
     Boolean,
@@ -35,22 +35,22 @@ pub enum Kind {
 }
 
 impl Kind {
-    pub fn is_number(self) -> bool {
+    pub(super) fn is_number(self) -> bool {
         matches!(
             self,
             Kind::Integer | Kind::Decimal(_) | Kind::Float | Kind::Float32
         )
     }
 
-    pub fn is_text(self) -> bool {
+    pub(super) fn is_text(self) -> bool {
         matches!(self, Kind::Text | Kind::PaddedText)
     }
 
-    pub fn has_date(self) -> bool {
+    pub(crate) fn has_date(self) -> bool {
         matches!(self, Kind::Date | Kind::DateTime | Kind::Timestamp)
     }
 
-    pub fn scale(self) -> Option<u16> {
+    pub(super) fn scale(self) -> Option<u16> {
         match self {
             Kind::Null | Kind::Boolean | Kind::Integer => Some(0),
             Kind::Decimal(scale) => scale,
@@ -58,7 +58,7 @@ impl Kind {
         }
     }
 
-    pub fn from_canonical(canonical: &CanonicalType) -> Kind {
+    pub(crate) fn from_canonical(canonical: &CanonicalType) -> Kind {
         use CanonicalType as T;
         match canonical {
             T::Bool => Kind::Boolean,
@@ -79,7 +79,7 @@ impl Kind {
     }
 
     /// Returns a type that holds every value of this kind.
-    pub fn canonical(self) -> CanonicalType {
+    pub(super) fn canonical(self) -> CanonicalType {
         use CanonicalType as T;
         match self {
             Kind::Boolean => T::Bool,
@@ -127,7 +127,7 @@ impl fmt::Display for Kind {
 
 /// How closely the target's value matches the source's, from best to worst.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Fidelity {
+pub(super) enum Fidelity {
     #[default]
     Exact,
     /// A quotient that is exact once it is rounded to its scale. The source also rounds it late.
@@ -138,7 +138,7 @@ pub enum Fidelity {
 
 /// The table column that a value reads.
 #[derive(Debug)]
-pub struct ColumnPair {
+pub(super) struct ColumnPair {
     pub source: Column,
     pub target: Column,
     pub storage: Storage,
@@ -152,14 +152,14 @@ pub struct ColumnPair {
 
 /// The current time plus constant intervals, which can be written anew for any time zone.
 #[derive(Clone, Debug)]
-pub struct Clock {
+pub(super) struct Clock {
     pub zone: Zone,
     pub fraction: u8,
     pub shifts: Vec<(Operation, i64)>,
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct Value {
+pub(super) struct Value {
     /// SQL for the target that can be an operand without parentheses.
     pub sql: String,
     pub kind: Kind,
@@ -193,7 +193,7 @@ pub struct Value {
 }
 
 impl Value {
-    pub fn new(sql: impl Into<String>, kind: Kind) -> Value {
+    pub(super) fn new(sql: impl Into<String>, kind: Kind) -> Value {
         Value {
             sql: sql.into(),
             kind,
@@ -201,7 +201,7 @@ impl Value {
         }
     }
 
-    pub fn constant(sql: impl Into<String>, kind: Kind, text: &str) -> Value {
+    pub(super) fn constant(sql: impl Into<String>, kind: Kind, text: &str) -> Value {
         Value {
             literal: Some(text.to_owned()),
             is_not_null: true,
@@ -210,29 +210,29 @@ impl Value {
         }
     }
 
-    pub fn integer(number: i64) -> Value {
+    pub(super) fn integer(number: i64) -> Value {
         let text = number.to_string();
         Value::constant(&text, Kind::Integer, &text)
     }
 
-    pub fn null() -> Value {
+    pub(super) fn null() -> Value {
         Value::new("NULL", Kind::Null)
     }
 
-    pub fn pair(&self) -> Option<&ColumnPair> {
+    pub(super) fn pair(&self) -> Option<&ColumnPair> {
         self.column.as_ref().map(|(pair, _)| &**pair)
     }
 
-    pub fn has_storage(&self, storage: Storage) -> bool {
+    pub(super) fn has_storage(&self, storage: Storage) -> bool {
         self.pair().is_some_and(|pair| pair.storage == storage)
     }
 
     /// Returns the SQL that selects the value, leaving a plain column as it is stored.
-    pub fn selected(&self) -> &str {
+    pub(super) fn selected(&self) -> &str {
         self.column.as_ref().map_or(&self.sql, |(_, stored)| stored)
     }
 
-    pub fn as_integer(&self) -> Option<i64> {
+    pub(crate) fn as_integer(&self) -> Option<i64> {
         self.literal
             .as_ref()
             .filter(|_| self.kind == Kind::Integer)?
@@ -240,27 +240,27 @@ impl Value {
             .ok()
     }
 
-    pub fn is_nonzero_constant(&self) -> bool {
+    pub(crate) fn is_nonzero_constant(&self) -> bool {
         self.literal
             .as_ref()
             .is_some_and(|text| text.parse() != Ok(0.0))
     }
 
-    pub fn as_text(&self) -> Option<&str> {
+    pub(super) fn as_text(&self) -> Option<&str> {
         self.literal
             .as_deref()
             .filter(|_| matches!(self.kind, Kind::Text | Kind::Label))
     }
 
     /// Returns the values of an enum column.
-    pub fn labels(&self) -> Option<&[String]> {
+    pub(super) fn labels(&self) -> Option<&[String]> {
         match &self.pair()?.source.canonical {
             CanonicalType::Enum { values } => Some(values),
             _ => None,
         }
     }
 
-    pub fn comparison(&self) -> ColumnComparison {
+    pub(super) fn comparison(&self) -> ColumnComparison {
         match self.fidelity {
             Fidelity::Unordered if self.kind.is_text() => ColumnComparison::UnorderedList,
             Fidelity::Approximate if self.kind.is_number() => ColumnComparison::Approximate,
@@ -287,7 +287,7 @@ impl fmt::Display for Value {
 }
 
 /// A translated node whose parent is not complete yet.
-pub struct Evaluated {
+pub(super) struct Evaluated {
     pub value: Value,
     /// The condition under which the source fails to evaluate the node.
     pub failure: Option<Value>,
@@ -295,7 +295,7 @@ pub struct Evaluated {
 
 /// A column of a query's result or of a relation.
 #[derive(Clone, Debug)]
-pub struct Output {
+pub(super) struct Output {
     /// The name on the source.
     pub name: String,
     pub value: Value,
@@ -303,7 +303,7 @@ pub struct Output {
 
 /// A translated query whose select list can still be converted and renamed.
 #[derive(Default)]
-pub struct QueryBody {
+pub(super) struct QueryBody {
     /// The text before the select list.
     pub head: String,
     pub outputs: Vec<Output>,

@@ -32,7 +32,12 @@ enum ShortCircuit {
 
 impl Context<'_> {
     /// Replaces the entries of `evaluated` from `first` on, which are the operands of `expr`, by its own.
-    pub fn track_zero_division(&mut self, expr: &Expr, value: &Value, first: usize) -> Result<()> {
+    pub(crate) fn track_zero_division(
+        &mut self,
+        expr: &Expr,
+        value: &Value,
+        first: usize,
+    ) -> Result<()> {
         if self.purpose != Some(Purpose::Check) || self.source_is_dynamic() {
             return Ok(());
         }
@@ -80,7 +85,7 @@ impl Context<'_> {
     }
 
     /// Completes the condition that was translated last.
-    pub fn reject_zero_division(&mut self, condition: Value) -> Result<Value> {
+    pub(crate) fn reject_zero_division(&mut self, condition: Value) -> Result<Value> {
         match self.evaluated.pop().and_then(|it| it.failure) {
             Some(failure) => self.build(
                 "({0} AND ({1} IS NOT TRUE))",

@@ -6,7 +6,7 @@ const DELIMITERS: [&str; 5] = ["'''", "\"\"\"", "'", "\"", "`"];
 
 /// The number of tokens other than commas, and the deepest nesting of brackets, conditionals and unary operators.
 /// The constants in `x in [a, b]` count as one token, because they add no recursion.
-pub fn measure(text: &str) -> (usize, usize) {
+pub(super) fn measure(text: &str) -> (usize, usize) {
     let (mut tokens, mut depth, mut deepest) = (0, 0usize, 0);
     let (mut rest, mut previous) = (text, ' ');
     let (mut follows_in, mut is_in_list, mut follows_comma) = (false, false, false);

@@ -7,7 +7,7 @@ use crate::schema::CanonicalType;
 
 /// Appends the canonical text of `value` to `out`. Returns `Ok(false)` for NULL. Error messages do
 /// not include the value.
-pub fn write_computed_value(
+pub(crate) fn write_computed_value(
     value: &Value,
     ty: &CanonicalType,
     out: &mut Vec<u8>,

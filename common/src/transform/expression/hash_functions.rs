@@ -14,7 +14,7 @@ const FUNCTIONS: [(&str, Function); 2] = [
 
 type Remainder<'b, 'v> = Result<CowVal<'b, 'v>, ExecutionError>;
 
-pub fn register(env: &mut Env) {
+pub(super) fn register(env: &mut Env) {
     for (name, function) in FUNCTIONS {
         env.add_overload(name, name, vec![DYN_TYPE, DYN_TYPE], function)
             .expect("each name is declared once");

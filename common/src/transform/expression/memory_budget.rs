@@ -12,14 +12,14 @@ use cel::common::value::{CowVal, Val};
 use cel::{Env, ExecutionError};
 
 /// Budget of the trial evaluation during planning, in which all strings of the row are empty.
-pub const TRIAL_BYTES: usize = 1 << 20;
+pub(crate) const TRIAL_BYTES: usize = 1 << 20;
 /// Budget of a row, plus [`INPUT_FACTOR`] times the size of the columns that the expression reads.
 const ROW_BYTES: usize = 64 << 20;
 const INPUT_FACTOR: usize = 32;
 /// Fixed memory overhead charged for each value.
 const VALUE_BYTES: usize = 48;
 /// The interpreter recurses once for each level of the syntax tree.
-pub const TREE_DEPTH_MAX: u16 = 44;
+pub(crate) const TREE_DEPTH_MAX: u16 = 44;
 /// Arguments of a metered function are evaluated twice, so nesting in them doubles the tree.
 const METERED_NESTING_MAX: u16 = 5;
 
@@ -41,20 +41,20 @@ thread_local! {
     static REMAINING_BYTES: Cell<Option<usize>> = const { Cell::new(None) };
 }
 
-pub fn row_budget_bytes(input_bytes: usize) -> usize {
+pub(crate) fn row_budget_bytes(input_bytes: usize) -> usize {
     ROW_BYTES.saturating_add(input_bytes.saturating_mul(INPUT_FACTOR))
 }
 
 /// Runs `evaluate` with a budget of `bytes`. Returns `None` if the budget was exhausted, even if an
 /// operator such as `||` absorbed the error.
-pub fn with_budget<T>(bytes: usize, evaluate: impl FnOnce() -> T) -> Option<T> {
+pub(super) fn with_budget<T>(bytes: usize, evaluate: impl FnOnce() -> T) -> Option<T> {
     REMAINING_BYTES.set(Some(bytes));
     let result = evaluate();
     REMAINING_BYTES.get().map(|_| result)
 }
 
 /// Declares the functions that [`instrument`] inserts.
-pub fn register(env: &mut Env) {
+pub(super) fn register(env: &mut Env) {
     let mut add = |name: &str, arity: usize, function: Function| {
         let parameters = (0..arity).map(|_| DYN_TYPE).collect();
         env.add_overload(name, &format!("{name}/{arity}"), parameters, function)
@@ -67,7 +67,7 @@ pub fn register(env: &mut Env) {
 }
 
 /// Whether evaluating `node` could overflow the stack, or instrumenting it could exhaust memory.
-pub fn is_too_deep(node: &mut IdedExpr, depth: u16, metered_nesting: u16) -> bool {
+pub(crate) fn is_too_deep(node: &mut IdedExpr, depth: u16, metered_nesting: u16) -> bool {
     if depth > TREE_DEPTH_MAX || metered_nesting > METERED_NESTING_MAX {
         return true;
     }
@@ -83,7 +83,7 @@ pub fn is_too_deep(node: &mut IdedExpr, depth: u16, metered_nesting: u16) -> boo
 
 /// Returns whether `matches` is called in a loop. It compiles its regex on every call, which takes
 /// time that the budget does not measure.
-pub fn compiles_regexes_in_loop(node: &mut IdedExpr, in_loop: bool) -> bool {
+pub(crate) fn compiles_regexes_in_loop(node: &mut IdedExpr, in_loop: bool) -> bool {
     let in_loop = in_loop || matches!(node.expr, Expr::Comprehension(_));
     (in_loop && matches!(&node.expr, Expr::Call(call) if call.func_name.ends_with("matches")))
         || children(node)
@@ -93,7 +93,7 @@ pub fn compiles_regexes_in_loop(node: &mut IdedExpr, in_loop: bool) -> bool {
 
 /// Turns `x.replace(a, b)` into `@replace(x, a, b).replace(a, b)`, and charges for a loop's range and for every value
 /// that its body reads.
-pub fn instrument(program: &mut IdedExpr) {
+pub(crate) fn instrument(program: &mut IdedExpr) {
     instrument_node(program, None);
 }
 

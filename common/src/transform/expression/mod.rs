@@ -3,7 +3,7 @@
 //! never include values, because a column may be masked.
 
 mod complexity;
-pub mod computed_column;
+pub(crate) mod computed_column;
 mod hash_functions;
 mod memory_budget;
 
@@ -348,7 +348,7 @@ fn cel_environment() -> &'static Arc<Env> {
 }
 
 /// Converts a canonical cell to a CEL value. Returns `None` if the cell is not valid for its type.
-pub fn cell_to_cel_value(canonical: &CanonicalType, cell: &[u8]) -> Option<Value> {
+pub(crate) fn cell_to_cel_value(canonical: &CanonicalType, cell: &[u8]) -> Option<Value> {
     let text = || std::str::from_utf8(cell).ok();
     let string = || text().map(|text| Value::String(Arc::new(text.to_owned())));
     match canonical {
@@ -525,7 +525,7 @@ impl NameResolver {
 }
 
 /// Builds the message for an unknown column, suggesting the most similar name.
-pub fn unknown_column_message(name: &str, source: &TableSchema) -> String {
+pub(crate) fn unknown_column_message(name: &str, source: &TableSchema) -> String {
     let names: Vec<&str> = source.copied_columns().map(|c| c.name.as_str()).collect();
     match closest_match(name, &names) {
         Some(near) => format!("there is no column {name}, did you mean {near}?"),

@@ -11,7 +11,7 @@ use crate::sql::condition;
 use crate::sql::lexer::TokenKind;
 
 /// Adjusts the primary key and indexes of a table to its rule.
-pub fn adjust_indexes(
+pub(crate) fn adjust_indexes(
     rule: &TableRule,
     table: &mut TableSchema,
     engine: Engine,
@@ -78,7 +78,7 @@ pub fn adjust_indexes(
 }
 
 /// Removes the table's partitioning clause if the rule drops, masks or renames one of its columns.
-pub fn adjust_partitioning(
+pub(crate) fn adjust_partitioning(
     rule: &TableRule,
     table: &mut TableSchema,
     engine: Engine,
@@ -107,7 +107,7 @@ pub fn adjust_partitioning(
 
 /// Omits the CHECK constraints that reference a column with a rule. Within an engine that
 /// `follows_renames`, they take the new names unless a rule does more than rename the column.
-pub fn adjust_checks(
+pub(crate) fn adjust_checks(
     rule: &TableRule,
     table: &mut TableSchema,
     follows_renames: Option<Engine>,
@@ -214,7 +214,7 @@ fn rename_column(rule: &TableRule, name: &mut String) {
 
 /// Adjusts foreign keys to the rules of both their tables. `shaped` are the `sources` after
 /// transformation.
-pub fn adjust_foreign_keys<'a>(
+pub(crate) fn adjust_foreign_keys<'a>(
     sources: &[&TableSchema],
     spec: &JobSpec,
     engine: Engine,

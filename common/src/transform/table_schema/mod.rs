@@ -37,13 +37,16 @@ pub struct TransformedTable {
 }
 
 /// Applies the job's rules to every table, or returns a failure that lists all errors in them.
-pub fn transform_tables(catalog: &Catalog, spec: &JobSpec) -> Result<TransformedTables, Failure> {
+pub(crate) fn transform_tables(
+    catalog: &Catalog,
+    spec: &JobSpec,
+) -> Result<TransformedTables, Failure> {
     transform_tables_among(catalog, spec, &[])
 }
 
 /// Applies the job's rules to tables whose foreign keys may reference `others`, which were planned
 /// earlier with the given rules.
-pub fn transform_tables_among(
+pub(crate) fn transform_tables_among(
     catalog: &Catalog,
     spec: &JobSpec,
     others: &[(&TableSchema, Option<&TableRule>)],
@@ -165,7 +168,7 @@ pub(crate) fn fill_generated_expressions(table: &mut TableSchema, engine: Engine
 
 /// Rejects a cross-engine copy in which a generated column would leak a masked value, since its
 /// source values are copied unchanged. `catalog` must be the unmodified source catalog.
-pub fn reject_mask_leaks(catalog: &Catalog, spec: &JobSpec) -> Result<(), Failure> {
+pub(crate) fn reject_mask_leaks(catalog: &Catalog, spec: &JobSpec) -> Result<(), Failure> {
     let engine = catalog.source.engine;
     if engine == catalog.target.engine || !spec.purpose.is_migration() {
         return Ok(());

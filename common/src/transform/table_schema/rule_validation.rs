@@ -16,7 +16,7 @@ use crate::sql::condition::references_column;
 use crate::transform::expression::{Expression, computed_column, unknown_column_message};
 
 /// Rejects invalid rules and tables whose names would collide on the target.
-pub fn validate_rules(
+pub(crate) fn validate_rules(
     sources: &[&TableSchema],
     spec: &JobSpec,
     engines: (Engine, Engine),
@@ -84,7 +84,11 @@ fn rule_errors(sources: &[&TableSchema], spec: &JobSpec, target: Engine) -> Vec<
 
 /// Returns an error for each generated column that depends on a masked column, directly or
 /// indirectly, and is neither masked nor dropped.
-pub fn find_mask_leaks(table: &TableSchema, rule: &TableRule, engine: Engine) -> Vec<String> {
+pub(crate) fn find_mask_leaks(
+    table: &TableSchema,
+    rule: &TableRule,
+    engine: Engine,
+) -> Vec<String> {
     let masked = rule.columns.iter().filter(|change| change.mask.is_some());
     let mut open: Vec<(&str, &str)> = masked.map(|item| (&*item.column, &*item.column)).collect();
     let mut derived = BTreeMap::new();

@@ -8,7 +8,7 @@ use crate::verify::SchemaDifference;
 
 /// Returns the planned table, with NOT NULL restored where both source and target have it.
 /// Verification accepts every loss, which makes more columns nullable than the copy did.
-pub fn expected_table(plan: &TablePlan, engine: Engine, other: &TableSchema) -> TableSchema {
+pub(crate) fn expected_table(plan: &TablePlan, engine: Engine, other: &TableSchema) -> TableSchema {
     let mut expected = plan.target.clone();
     for (row, verdict) in plan.rows().copied_columns().zip(&plan.columns) {
         let actual = find_column(engine, other, &verdict.column);
@@ -37,7 +37,7 @@ pub fn expected_table(plan: &TablePlan, engine: Engine, other: &TableSchema) -> 
     expected
 }
 
-pub fn compare_columns(
+pub(crate) fn compare_columns(
     context: TableDiffContext<'_>,
     planned: &TableSchema,
     other: &TableSchema,

@@ -5,7 +5,7 @@ use super::normalize::{normalize_sql, same_name, same_names};
 use crate::schema::{Engine, ForeignKey, Index, PartialIndex, TableSchema};
 use crate::verify::SchemaDifference;
 
-pub fn compare_indexes(
+pub(crate) fn compare_indexes(
     context: TableDiffContext<'_>,
     planned: &TableSchema,
     other: &TableSchema,

@@ -7,7 +7,7 @@ const LINES_SHOWN_MAX: usize = 5;
 
 /// Normalizes white space and removes clauses that a server may print or omit without changing the
 /// meaning.
-pub fn normalize_sql(text: &str) -> String {
+pub(crate) fn normalize_sql(text: &str) -> String {
     let words: Vec<&str> = text.split_whitespace().collect();
     let mut retained = Vec::with_capacity(words.len());
     let mut at = 0;
@@ -25,7 +25,7 @@ pub fn normalize_sql(text: &str) -> String {
 
 /// Returns a table's native DDL with its name unquoted, since a server may add quotes when it
 /// renames a table.
-pub fn ddl_with_unquoted_name(table: &TableSchema) -> Option<String> {
+pub(crate) fn ddl_with_unquoted_name(table: &TableSchema) -> Option<String> {
     let (name, definition) = (&table.name, table.native_ddl.as_ref()?);
     let quoted =
         ["\"\"", "``", "[]"].map(|quotes| format!("{}{name}{}", &quotes[..1], &quotes[1..]));
@@ -39,7 +39,7 @@ pub fn ddl_with_unquoted_name(table: &TableSchema) -> Option<String> {
 
 /// Returns the clauses of CREATE SEQUENCE that determine its further values. The limits imply the
 /// data type, which not every server version prints.
-pub fn sequence_limits(create: &str) -> String {
+pub(crate) fn sequence_limits(create: &str) -> String {
     let create = create.to_ascii_uppercase();
     let words = Vec::from_iter(create.split_whitespace());
     let clauses = (0..words.len()).filter_map(|start| match &words[start..] {
@@ -52,7 +52,7 @@ pub fn sequence_limits(create: &str) -> String {
 }
 
 /// Returns the lines that occur only in `left` and those that occur only in `right`.
-pub fn differing_lines(left: &str, right: &str) -> (String, String) {
+pub(crate) fn differing_lines(left: &str, right: &str) -> (String, String) {
     let lines = |text: &str| -> Vec<String> {
         let lines = text
             .lines()
@@ -69,18 +69,18 @@ pub fn differing_lines(left: &str, right: &str) -> (String, String) {
 }
 
 /// Returns whether two names are equal under the engine's case rules.
-pub fn same_name(engine: Engine, one: &str, two: &str) -> bool {
+pub(super) fn same_name(engine: Engine, one: &str, two: &str) -> bool {
     engine.facts().names.alike(one, two)
 }
 
-pub fn same_names(engine: Engine, left: &[String], right: &[String]) -> bool {
+pub(crate) fn same_names(engine: Engine, left: &[String], right: &[String]) -> bool {
     let mut pairs = left.iter().zip(right);
     left.len() == right.len() && pairs.all(|(left, right)| same_name(engine, left, right))
 }
 
 /// Returns whether two columns have the same type. Unless both sides are the same flavor (`same_flavor`),
 /// equal canonical types also match, since a server may report a synonym.
-pub fn same_type(same_flavor: bool, left: &Column, right: &Column) -> bool {
+pub(crate) fn same_type(same_flavor: bool, left: &Column, right: &Column) -> bool {
     let name = |column: &Column| {
         let lower = normalize_sql(&column.native_type).to_lowercase();
         lower.replace(", ", ",").replace(" (", "(")

@@ -123,7 +123,7 @@ pub(crate) struct SyncQueue {
 }
 
 impl SyncQueue {
-    pub fn is_unused(&self) -> bool {
+    pub(crate) fn is_unused(&self) -> bool {
         *self == SyncQueue::default()
     }
 }

@@ -135,7 +135,7 @@ impl State {
 
 impl Job {
     /// Returns whether the job reads nothing until a task has pinned its source server.
-    pub fn awaits_source(&self) -> bool {
+    pub(crate) fn awaits_source(&self) -> bool {
         self.failover.cause.is_some() || self.is_starting_resync()
     }
 

@@ -22,7 +22,7 @@ impl Job {
 
     /// Returns the key ranges of all partitions of a table. Only adjacent buckets are merged, so
     /// any gap is preserved.
-    pub fn coverage_spec(&self, table: TableNo) -> Option<PartitionSpec> {
+    pub(crate) fn coverage_spec(&self, table: TableNo) -> Option<PartitionSpec> {
         let split = &self.plan.as_ref()?.table(table).split;
         let layout = self.index.layout.iter().filter(|(no, _, _)| *no == table);
         let mut buckets: Vec<u32> = layout.flat_map(|(_, _, group)| group).copied().collect();

@@ -23,7 +23,7 @@ pub(crate) struct PartitionExtent {
 }
 
 impl PartitionExtent {
-    pub fn remainder(self, kept: u32) -> PartitionExtent {
+    pub(crate) fn remainder(self, kept: u32) -> PartitionExtent {
         PartitionExtent {
             buckets: self.buckets - kept,
             ..self

@@ -72,7 +72,7 @@ impl CutoverStep {
 
     /// Returns whether writes may be blocked in this step and the commit point has not been
     /// reached.
-    pub fn stops_writes(self) -> bool {
+    pub(crate) fn stops_writes(self) -> bool {
         (CutoverStep::Holding..=CutoverStep::Ready).contains(&self)
     }
 

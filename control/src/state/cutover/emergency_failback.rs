@@ -27,7 +27,7 @@ impl Job {
 
     /// Returns whether the new side accepts writes, but the hook that switches or resumes clients has
     /// failed.
-    pub fn has_failing_hook(&self) -> bool {
+    pub(crate) fn has_failing_hook(&self) -> bool {
         let steps = [CutoverStep::Switching, CutoverStep::Releasing];
         let mut tasks = self.index.tasks.iter().map(|no| &self.tasks[no.0 as usize]);
         { self.cutover.as_deref() }.is_some_and(|cutover| steps.contains(&cutover.step))

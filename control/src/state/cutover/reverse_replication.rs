@@ -242,7 +242,7 @@ impl Job {
 
     /// Returns whether the job is reverse replication that can never resume, so that its change log
     /// must not fill the active side's disk.
-    pub fn is_lost_reverse_replication(&self) -> bool {
+    pub(crate) fn is_lost_reverse_replication(&self) -> bool {
         let reverse = self.spec.reverse.as_ref();
         reverse.is_some_and(|reverse| reverse.owner.is_some()) && self.failed_on_value()
     }

@@ -260,7 +260,7 @@ impl Job {
 
     /// Returns all tables if they are small enough to verify while writes are blocked, and
     /// otherwise `None`.
-    pub fn tables_to_prove(&self) -> Option<Vec<TableNo>> {
+    pub(crate) fn tables_to_prove(&self) -> Option<Vec<TableNo>> {
         self.plan.as_ref()?;
         // Start with the largest table.
         let sizes = self.table_sizes();
@@ -270,7 +270,7 @@ impl Job {
 
     /// Returns the tables to verify while writes are blocked: all of them if possible. Otherwise,
     /// if `were_compared`, as many changed tables as time allows.
-    pub fn last_proofs(&self, were_compared: bool) -> Vec<TableNo> {
+    pub(crate) fn last_proofs(&self, were_compared: bool) -> Vec<TableNo> {
         if let Some(all) = self.tables_to_prove() {
             return all;
         }

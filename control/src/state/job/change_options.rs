@@ -126,7 +126,7 @@ impl Job {
     }
 
     /// Returns the planned tables that the include patterns `include` select.
-    pub fn planned_tables_matching(&self, include: &[String]) -> BTreeSet<String> {
+    pub(crate) fn planned_tables_matching(&self, include: &[String]) -> BTreeSet<String> {
         let spec = JobSpec {
             include: include.to_vec(),
             ..self.spec.clone()

@@ -519,7 +519,10 @@ impl Job {
     }
 
     /// Returns the tasks leased to `worker`, with their epochs.
-    pub fn tasks_of_worker(&self, worker: WorkerId) -> impl Iterator<Item = (TaskNo, Epoch)> + '_ {
+    pub(crate) fn tasks_of_worker(
+        &self,
+        worker: WorkerId,
+    ) -> impl Iterator<Item = (TaskNo, Epoch)> + '_ {
         let held = self.index.tasks.by_worker.get(&worker);
         let held = held.into_iter().flatten();
         held.map(|no| (*no, self.tasks[no.0 as usize].epoch))
@@ -617,7 +620,7 @@ impl Job {
 impl Job {
     /// Returns the number of rows that the target's ledger must have once the copy is complete. A
     /// resync restores lost rows without their ledger rows.
-    pub fn ledger_rows(&self) -> u32 {
+    pub(crate) fn ledger_rows(&self) -> u32 {
         match &self.resync {
             Some(sync) if !sync.keeps_ledger => 0,
             _ => self.partitions.len() as u32,

@@ -55,7 +55,7 @@ impl Job {
     }
 
     /// Returns the outage for which the job's work is held back at `now`.
-    pub fn current_outage(&self, now: Millis) -> Option<&Outage> {
+    pub(crate) fn current_outage(&self, now: Millis) -> Option<&Outage> {
         let is_waiting = self.ending.is_none() && !self.phase.is_ended() && !self.is_cutting_over();
         let outage = self.outage.as_deref().filter(|_| is_waiting);
         outage.filter(|outage| now.since(outage.retry_at) < SEPARATION_MS)

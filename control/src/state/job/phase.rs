@@ -54,7 +54,7 @@ impl Phase {
     ];
 
     /// Returns whether the phase implies that every row has been copied.
-    pub fn is_past_copying(self) -> bool {
+    pub(crate) fn is_past_copying(self) -> bool {
         self > Phase::Copying && !matches!(self, Phase::Failed | Phase::Cancelled)
     }
 

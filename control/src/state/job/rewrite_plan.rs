@@ -43,19 +43,19 @@ record_fields!(RewritePlan {
 });
 
 impl RewritePlan {
-    pub fn is_unused(&self) -> bool {
+    pub(crate) fn is_unused(&self) -> bool {
         *self == RewritePlan::default()
     }
 
-    pub fn awaits_rewrite(&self, part: u32) -> bool {
+    pub(crate) fn awaits_rewrite(&self, part: u32) -> bool {
         self.differing.contains_key(&part)
     }
 
-    pub fn forget_part(&mut self, part: u32) {
+    pub(crate) fn forget_part(&mut self, part: u32) {
         self.differing.remove(&part);
     }
 
-    pub fn add_notes(&mut self, notes: &[String]) {
+    pub(crate) fn add_notes(&mut self, notes: &[String]) {
         if self.notes.len() < NOTES_MAX {
             self.notes.extend(notes.iter().cloned());
         }

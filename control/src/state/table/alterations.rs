@@ -53,7 +53,7 @@ pub(crate) struct Alterations {
 }
 
 impl Alterations {
-    pub fn is_unused(&self) -> bool {
+    pub(crate) fn is_unused(&self) -> bool {
         *self == Self::default()
     }
 }

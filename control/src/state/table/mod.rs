@@ -168,7 +168,7 @@ impl State {
 impl Job {
     /// Returns the state of a planned table. A reload is another job, so only
     /// [`State::table_states`] shows it.
-    pub fn table_state(&self, table: TableNo) -> TableState {
+    pub(crate) fn table_state(&self, table: TableNo) -> TableState {
         let (Some(plan), Some(totals)) = (&self.plan, self.totals.get(table.0 as usize)) else {
             return TableState::Copying;
         };

@@ -103,16 +103,16 @@ impl Record for TableRecords {
 }
 
 impl TableRecords {
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    pub fn get(&self, table: TableNo) -> TableRecord {
+    pub(crate) fn get(&self, table: TableNo) -> TableRecord {
         self.0.get(&table).copied().unwrap_or_default()
     }
 
     /// Returns the tables for which `field` is set, with its value.
-    pub fn having<T: 'static>(
+    pub(crate) fn having<T: 'static>(
         &self,
         field: fn(&TableRecord) -> Option<T>,
     ) -> impl Iterator<Item = (TableNo, T)> + '_ {
@@ -121,7 +121,7 @@ impl TableRecords {
             .filter_map(move |(no, record)| Some((*no, field(record)?)))
     }
 
-    pub fn unrepaired(&self) -> impl Iterator<Item = TableNo> + '_ {
+    pub(crate) fn unrepaired(&self) -> impl Iterator<Item = TableNo> + '_ {
         self.having(|it| it.is_unrepaired.then_some(()))
             .map(|(no, ())| no)
     }

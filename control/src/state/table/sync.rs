@@ -76,7 +76,7 @@ impl Job {
     }
 
     /// Returns the mode of the running sync.
-    pub fn sync_mode(&self) -> Option<SyncMode> {
+    pub(crate) fn sync_mode(&self) -> Option<SyncMode> {
         self.running_sync().map(|sync| sync.mode)
     }
 

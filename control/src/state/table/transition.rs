@@ -130,14 +130,14 @@ fn next_record(mut record: TableRecord, event: SyncEvent) -> TableRecord {
 }
 
 impl TableRecords {
-    pub fn record(&mut self, table: TableNo, event: SyncEvent) {
+    pub(crate) fn record(&mut self, table: TableNo, event: SyncEvent) {
         let after = next_record(self.0.remove(&table).unwrap_or_default(), event);
         self.0
             .extend((after != TableRecord::default()).then_some((table, after)));
     }
 
     /// Applies an event to the tables that have a record.
-    pub fn record_all(&mut self, event: SyncEvent) {
+    pub(crate) fn record_all(&mut self, event: SyncEvent) {
         for table in Vec::from_iter(self.0.keys().copied()) {
             self.record(table, event);
         }

@@ -48,7 +48,7 @@ impl State {
 
 impl Job {
     /// Returns whether the job never writes to the target.
-    pub fn only_reads(&self) -> bool {
+    pub(crate) fn only_reads(&self) -> bool {
         match &self.spec.purpose {
             JobPurpose::Migrate => false,
             JobPurpose::Verify(_) | JobPurpose::Assess => true,
@@ -136,7 +136,7 @@ impl Job {
     }
 
     /// Returns the table of a range, or `None` if a repair names a table that is not in the plan.
-    pub fn table_of_range(&self, range: u32) -> Option<TableNo> {
+    pub(crate) fn table_of_range(&self, range: u32) -> Option<TableNo> {
         let JobPurpose::Repair(options) = &self.spec.purpose else {
             return self
                 .table_of(PartitionNo(range))

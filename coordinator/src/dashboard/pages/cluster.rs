@@ -9,7 +9,7 @@ use crate::dashboard::actions::WorkerAction;
 use crate::dashboard::queries::PolicyErrors;
 use crate::dashboard::resources::ClusterResource;
 
-pub fn render(cluster: &ClusterResource, viewer: Viewer) -> Markup {
+pub(crate) fn render(cluster: &ClusterResource, viewer: Viewer) -> Markup {
     let workers = cluster.workers.as_deref();
     html! {
         @if workers.is_none() {
@@ -47,7 +47,7 @@ pub fn render(cluster: &ClusterResource, viewer: Viewer) -> Markup {
     }
 }
 
-pub fn policy_alerts(errors: Option<&PolicyErrors>) -> Markup {
+pub(crate) fn policy_alerts(errors: Option<&PolicyErrors>) -> Markup {
     html! {
         @for (worker, error) in errors.into_iter().flatten() {
             p.card.bad.lines { strong { "The worker " bdi { (worker) } " cannot load its policy: " } (error) }

@@ -18,7 +18,7 @@ use crate::dashboard::actions::JobAction;
 use crate::dashboard::assessment::{Commands, Health};
 use crate::dashboard::resources::{CutoverResource, JobResource};
 
-pub fn render(page: &CutoverResource, viewer: Viewer) -> Markup {
+pub(crate) fn render(page: &CutoverResource, viewer: Viewer) -> Markup {
     let status = &page.job.summary.status;
     let Some(active) = status
         .authority

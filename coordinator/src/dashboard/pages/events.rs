@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::widgets::{Tone, Viewer, badge, job_path, page_button, table, time};
 use crate::dashboard::queries::EventPage;
 
-pub fn render(page: &EventPage, _: Viewer) -> Markup {
+pub(crate) fn render(page: &EventPage, _: Viewer) -> Markup {
     let rows = html! { @for event in &page.events { (event_row(event)) } };
     html! {
         @if page.events.is_empty() {

@@ -22,7 +22,7 @@ use crate::dashboard::queries::JobSummary;
 use crate::dashboard::resources::JobResource;
 use crate::dashboard::table_list::is_switching;
 
-pub fn render(job: &JobResource, viewer: Viewer) -> Markup {
+pub(crate) fn render(job: &JobResource, viewer: Viewer) -> Markup {
     let status = &job.summary.status;
     let commands = Commands {
         address: viewer.address,
@@ -82,7 +82,7 @@ pub fn render(job: &JobResource, viewer: Viewer) -> Markup {
     }
 }
 
-pub fn group_link(job: &JobSummary) -> Markup {
+pub(crate) fn group_link(job: &JobSummary) -> Markup {
     html! {
         @if let Some(group) = job.group() {
             p { "This job belongs to the group " a href=(job_path(group)) { (group) } ", which is switched and completed as a whole." }
@@ -90,7 +90,7 @@ pub fn group_link(job: &JobSummary) -> Markup {
     }
 }
 
-pub fn member_list(job: &JobResource) -> Markup {
+pub(crate) fn member_list(job: &JobResource) -> Markup {
     let headers = [
         "Job",
         "Health",
@@ -112,7 +112,7 @@ fn route(status: &JobStatus) -> Markup {
     html! { p.route.muted { bdi { (status.source) } " → " bdi { (status.target) } } }
 }
 
-pub fn assessment_card(job: &JobResource, buttons: Markup) -> Markup {
+pub(crate) fn assessment_card(job: &JobResource, buttons: Markup) -> Markup {
     let assessment = &job.assessment;
     html! {
         section class={ "card verdict " (Tone::of_health(assessment.health).class()) } {
@@ -156,7 +156,7 @@ fn run_buttons(status: &JobStatus, commands: Commands) -> Vec<ActionButton> {
     buttons
 }
 
-pub fn verify_button(job: &JobSummary, commands: Commands) -> Option<ActionButton> {
+pub(crate) fn verify_button(job: &JobSummary, commands: Commands) -> Option<ActionButton> {
     let status = &job.status;
     let is_ready = match status.phase {
         Phase::Completed => job.rows_differing.is_none() && status.authority != Some(Side::Target),
@@ -176,7 +176,7 @@ fn resync_button(job: &JobSummary, commands: Commands) -> Option<ActionButton> {
         .then(|| ActionButton::for_job(&action, "Sync all tables", effect, commands))
 }
 
-pub fn complete_button(job: &JobSummary, commands: Commands) -> Option<ActionButton> {
+pub(crate) fn complete_button(job: &JobSummary, commands: Commands) -> Option<ActionButton> {
     let status = &job.status;
     if status.follow.as_ref()?.completing || is_switching(&job.status) || job.group().is_some() {
         return None;
@@ -202,7 +202,7 @@ pub fn complete_button(job: &JobSummary, commands: Commands) -> Option<ActionBut
     ))
 }
 
-pub fn verification_tile(job: &JobSummary) -> Markup {
+pub(crate) fn verification_tile(job: &JobSummary) -> Markup {
     let Some(verification) = &job.verification else {
         return html! {};
     };
@@ -252,7 +252,7 @@ fn step_card(step: &StepProgress) -> Markup {
     }
 }
 
-pub fn time_left(job: &JobResource) -> Option<String> {
+pub(crate) fn time_left(job: &JobResource) -> Option<String> {
     let (low, high) = job.forecast.eta_ms?;
     Some(format_eta((
         Duration::from_millis(low),
@@ -395,7 +395,7 @@ fn bottleneck_tile(status: &JobStatus) -> Markup {
     }
 }
 
-pub fn lag_tile(job: &JobResource) -> Markup {
+pub(crate) fn lag_tile(job: &JobResource) -> Markup {
     const NAME: &str = "Replication lag";
     let Some(replication) = &job.summary.replication else {
         return html! {};

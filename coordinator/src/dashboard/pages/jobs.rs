@@ -22,7 +22,7 @@ const COLUMNS: [(&str, JobOrder); 6] = [
     ("Lag", JobOrder::Lag),
 ];
 
-pub fn render(list: &JobsResource, viewer: Viewer) -> Markup {
+pub(crate) fn render(list: &JobsResource, viewer: Viewer) -> Markup {
     let mut counts = BTreeMap::<Health, usize>::new();
     for job in &list.jobs {
         *counts.entry(job.assessment.health).or_default() += 1;
@@ -75,7 +75,7 @@ fn header(label: &str, order: JobOrder, filter: &JobFilter) -> Markup {
     }
 }
 
-pub fn row(job: &JobResource) -> Markup {
+pub(crate) fn row(job: &JobResource) -> Markup {
     let (status, assessment) = (&job.summary.status, &job.assessment);
     let has_end =
         !status.phase.is_ended() && !matches!(status.phase, Phase::Following | Phase::CutOver);

@@ -1,13 +1,13 @@
 //! The dashboard's HTML. This module has the frames of the pages and their assets, which contain no
 //! data; the submodules render the resources that the script loads into a frame.
 
-pub mod cluster;
-pub mod cutover;
-pub mod events;
-pub mod job;
-pub mod jobs;
-pub mod plan;
-pub mod tables;
+pub(super) mod cluster;
+pub(super) mod cutover;
+pub(super) mod events;
+pub(super) mod job;
+pub(super) mod jobs;
+pub(super) mod plan;
+pub(super) mod tables;
 mod widgets;
 
 use axum::Router;
@@ -17,7 +17,7 @@ use axum::response::{Html, IntoResponse, Response};
 use axum::routing::get;
 use maud::{DOCTYPE, Markup, html};
 
-pub use self::widgets::Viewer;
+pub(super) use self::widgets::Viewer;
 use self::widgets::{job_path, path_segment};
 use super::api::prefers_html;
 
@@ -43,7 +43,7 @@ const ASSETS: &[(&str, &str, &str)] = assets! {
     "vendor/uplot.min.css": STYLE,
 };
 
-pub fn router() -> Router {
+pub(super) fn router() -> Router {
     Router::new()
         .route("/", get(async |headers: HeaderMap| root(&headers)))
         .route(

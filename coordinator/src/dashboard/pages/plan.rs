@@ -8,7 +8,7 @@ use maud::{Markup, html};
 use super::widgets::{Tone, Viewer, badge, pager, table, word};
 use crate::dashboard::plan::{ColumnMapping, ColumnPage, InventoryPage};
 
-pub fn render_inventory(page: &InventoryPage, _: Viewer) -> Markup {
+pub(crate) fn render_inventory(page: &InventoryPage, _: Viewer) -> Markup {
     let rows = html! { @for item in &page.items { (item_row(item)) } };
     html! {
         @if !page.is_planned {
@@ -58,7 +58,7 @@ fn describe_verdict(verdict: Fidelity) -> (Tone, &'static str) {
     }
 }
 
-pub fn render_columns(page: &ColumnPage, _: Viewer) -> Markup {
+pub(crate) fn render_columns(page: &ColumnPage, _: Viewer) -> Markup {
     let headers = ["Column", "Source type", "Target type", "Mapping", "Details"];
     let rows = html! { @for column in &page.columns { (column_row(column)) } };
     html! {

@@ -10,7 +10,7 @@ use crate::dashboard::assessment::Commands;
 use crate::dashboard::partition_map::{Cell, PartitionMap};
 use crate::dashboard::table_list::{CopyProgress, TableContext, TablePage, TableRow};
 
-pub fn render_tables(page: &TablePage, viewer: Viewer) -> Markup {
+pub(crate) fn render_tables(page: &TablePage, viewer: Viewer) -> Markup {
     let context = &page.context;
     let mut headers = vec!["Table", "State"];
     headers.extend(match context.has_changes {
@@ -145,7 +145,7 @@ fn table_row(row: &TableRow, context: &TableContext, viewer: Viewer) -> Markup {
     }
 }
 
-pub fn render_partitions(map: &PartitionMap, _: Viewer) -> Markup {
+pub(crate) fn render_partitions(map: &PartitionMap, _: Viewer) -> Markup {
     let number = |worker: &String| map.workers.keys().position(|name| name == worker);
     html! {
         @if map.cells.is_empty() {

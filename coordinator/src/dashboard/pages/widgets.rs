@@ -14,7 +14,7 @@ use crate::dashboard::paging::Paging;
 
 /// The user for whom a page is rendered.
 #[derive(Clone, Copy)]
-pub struct Viewer<'a> {
+pub(crate) struct Viewer<'a> {
     pub can_operate: bool,
     /// The gRPC address for the commands that a page shows.
     pub address: &'a str,
@@ -22,7 +22,7 @@ pub struct Viewer<'a> {
 
 /// The class that gives a badge or card its color and symbol.
 #[derive(Clone, Copy, Debug)]
-pub enum Tone {
+pub(super) enum Tone {
     Good,
     Busy,
     Warn,
@@ -31,11 +31,11 @@ pub enum Tone {
 }
 
 impl Tone {
-    pub fn class(self) -> String {
+    pub(super) fn class(self) -> String {
         word(self)
     }
 
-    pub fn of_health(health: Health) -> Tone {
+    pub(crate) fn of_health(health: Health) -> Tone {
         match health {
             Health::Healthy | Health::Completed => Tone::Good,
             Health::Warning | Health::Paused => Tone::Warn,
@@ -46,42 +46,42 @@ impl Tone {
 }
 
 /// Returns the name of an enum variant in lower case.
-pub fn word(variant: impl Debug) -> String {
+pub(super) fn word(variant: impl Debug) -> String {
     format!("{variant:?}").to_lowercase()
 }
 
-pub fn path_segment(text: &str) -> String {
+pub(crate) fn path_segment(text: &str) -> String {
     const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_');
     utf8_percent_encode(text, RESERVED).to_string()
 }
 
-pub fn job_path(job: &str) -> String {
+pub(crate) fn job_path(job: &str) -> String {
     format!("/jobs/{}", path_segment(job))
 }
 
-pub fn badge(tone: Tone, text: &str) -> Markup {
+pub(crate) fn badge(tone: Tone, text: &str) -> Markup {
     html! { span class={ "badge " (tone.class()) } { (text) } }
 }
 
-pub fn health_badge(health: Health) -> Markup {
+pub(crate) fn health_badge(health: Health) -> Markup {
     badge(Tone::of_health(health), &word(health))
 }
 
 /// A time, which the script writes in the browser's time zone.
-pub fn time(at: Millis) -> Markup {
+pub(super) fn time(at: Millis) -> Markup {
     html! { time data-ms=(at.0) {} }
 }
 
-pub fn duration_or_unknown(ms: Option<u64>) -> String {
+pub(crate) fn duration_or_unknown(ms: Option<u64>) -> String {
     ms.map_or_else(|| "unknown".to_owned(), format_seconds)
 }
 
-pub fn progress_bar(label: &str, percent: u64) -> Markup {
+pub(crate) fn progress_bar(label: &str, percent: u64) -> Markup {
     html! { progress max="100" value=(percent) aria-label=(label) {} }
 }
 
 /// One figure with its name and an explanation.
-pub fn tile(name: &str, value: &str, detail: Markup) -> Markup {
+pub(crate) fn tile(name: &str, value: &str, detail: Markup) -> Markup {
     html! {
         .tile {
             dt { (name) }
@@ -92,7 +92,7 @@ pub fn tile(name: &str, value: &str, detail: Markup) -> Markup {
 }
 
 /// A table that scrolls sideways on a narrow screen. A header that starts with `#` is numeric.
-pub fn table(label: &str, headers: &[&str], rows: Markup) -> Markup {
+pub(super) fn table(label: &str, headers: &[&str], rows: Markup) -> Markup {
     html! {
         .scroll tabindex="0" role="group" aria-label=(label) {
             table {
@@ -108,7 +108,7 @@ pub fn table(label: &str, headers: &[&str], rows: Markup) -> Markup {
 }
 
 /// A button that shows another page of a list by setting a field of its filter.
-pub fn page_button(label: &str, field: &str, value: Option<u64>) -> Markup {
+pub(crate) fn page_button(label: &str, field: &str, value: Option<u64>) -> Markup {
     html! {
         button type="button" data-set=[value.map(|value| format!("{field}={value}"))]
             aria-disabled=[value.is_none().then_some("true")] { (label) }
@@ -116,7 +116,7 @@ pub fn page_button(label: &str, field: &str, value: Option<u64>) -> Markup {
 }
 
 /// The buttons below one page of a list, or the message that no `noun` matches the search.
-pub fn pager(paging: Paging, noun: &str) -> Markup {
+pub(crate) fn pager(paging: Paging, noun: &str) -> Markup {
     let end = paging
         .offset
         .saturating_add(paging.limit)
@@ -141,7 +141,7 @@ pub fn pager(paging: Paging, noun: &str) -> Markup {
 }
 
 /// An error with its effect on the data and its remedies.
-pub fn failure_card(heading: &str, failure: &Failure) -> Markup {
+pub(crate) fn failure_card(heading: &str, failure: &Failure) -> Markup {
     let code = failure.code;
     html! {
         section.card.bad {
@@ -159,7 +159,7 @@ pub fn failure_card(heading: &str, failure: &Failure) -> Markup {
 }
 
 /// A button that opens the confirmation dialog of a change.
-pub struct ActionButton {
+pub(crate) struct ActionButton {
     pub label: String,
     pub effect: String,
     pub url: String,
@@ -170,7 +170,12 @@ pub struct ActionButton {
 }
 
 impl ActionButton {
-    pub fn for_job(action: &JobAction, label: &str, effect: &str, commands: Commands) -> Self {
+    pub(crate) fn for_job(
+        action: &JobAction,
+        label: &str,
+        effect: &str,
+        commands: Commands,
+    ) -> Self {
         // The dialog appends the limits as the user types them.
         let command = match action {
             JobAction::Throttle { .. } => commands.of("set"),
@@ -186,14 +191,14 @@ impl ActionButton {
         }
     }
 
-    pub fn primary(self) -> Self {
+    pub(crate) fn primary(self) -> Self {
         ActionButton {
             is_primary: true,
             ..self
         }
     }
 
-    pub fn render(&self, viewer: Viewer) -> Markup {
+    pub(crate) fn render(&self, viewer: Viewer) -> Markup {
         html! {
             button.primary[self.is_primary] type="button" disabled[!viewer.can_operate]
                 data-url=(self.url) data-body=(self.body) data-effect=(self.effect)
@@ -202,7 +207,7 @@ impl ActionButton {
     }
 }
 
-pub fn button_row(buttons: &[ActionButton], viewer: Viewer) -> Markup {
+pub(crate) fn button_row(buttons: &[ActionButton], viewer: Viewer) -> Markup {
     html! {
         @if !buttons.is_empty() {
             .buttons {

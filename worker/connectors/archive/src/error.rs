@@ -6,7 +6,7 @@ use object_store::Error as Store;
 
 /// The storage operation that failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum StoreOperation {
+pub(crate) enum StoreOperation {
     Reading,
     Writing,
     Listing,
@@ -34,7 +34,7 @@ impl StoreOperation {
 
 /// Ignores a denied deletion of leftover files. Backups also work with credentials that cannot
 /// delete, and `backup prune` removes the files with other credentials.
-pub fn unless_denied(deleted: Result<(), Error>) -> Result<(), Error> {
+pub(crate) fn unless_denied(deleted: Result<(), Error>) -> Result<(), Error> {
     match deleted {
         Err(error) if error.failure.code == Code::Privileges => {
             tracing::debug!(%error, "leftover files stay in the archive");
@@ -46,14 +46,14 @@ pub fn unless_denied(deleted: Result<(), Error>) -> Result<(), Error> {
 
 /// Returns whether the bucket itself is missing. Stores report this with the same status as a
 /// missing object.
-pub fn is_missing_bucket(error: &Store) -> bool {
+pub(crate) fn is_missing_bucket(error: &Store) -> bool {
     let text = error.to_string();
     text.contains("NoSuchBucket") || text.contains("ContainerNotFound")
 }
 
 /// Converts a store error to a connector error that gives the object, the operation and the store's
 /// message.
-pub fn classify(doing: StoreOperation, object: &str, error: &Store) -> Error {
+pub(crate) fn classify(doing: StoreOperation, object: &str, error: &Store) -> Error {
     let response = error.to_string();
     let words = extract_message(&response);
     let what = format!("{object}: {words} (while {})", doing.as_str());

@@ -6,6 +6,8 @@
 //! merges them into its data files. An incremental backup stores the source transactions since its
 //! parent backup, and a restore merges them while reading.
 
+#![warn(unreachable_pub)]
+
 mod archive_connector;
 pub mod backup;
 mod error;

@@ -7,6 +7,8 @@
 //! Invariants: every statement has a timeout; every error is classified once, by the engine's
 //! connector; no password appears in an error, a log line or a metric.
 
+#![warn(unreachable_pub)]
+
 pub mod api;
 pub mod shared;
 

@@ -7,52 +7,52 @@ use connector_base::{Error, Role};
 use mysql_async::{DriverError, Error as Driver, IoError};
 
 /// XAER_NOTA: the XA transaction does not exist or, on MariaDB, its session is still connected.
-pub const XAER_NOTA: u16 = 1397;
+pub(crate) const XAER_NOTA: u16 = 1397;
 /// XA_RBROLLBACK: the XA transaction was already rolled back or was empty.
-pub const XA_RBROLLBACK: u16 = 1402;
+pub(crate) const XA_RBROLLBACK: u16 = 1402;
 /// ER_PARSE_ERROR: the server cannot parse the statement.
-pub const SYNTAX_ERROR: u16 = 1064;
-pub const LOCK_WAIT_TIMEOUT: u16 = 1205;
-pub const QUERY_INTERRUPTED: u16 = 1317;
-pub const DUPLICATE_KEY: u16 = 1062;
+pub(crate) const SYNTAX_ERROR: u16 = 1064;
+pub(crate) const LOCK_WAIT_TIMEOUT: u16 = 1205;
+pub(crate) const QUERY_INTERRUPTED: u16 = 1317;
+pub(crate) const DUPLICATE_KEY: u16 = 1062;
 /// Server error: a value was truncated or is not a member of its `ENUM`.
-pub const DATA_TRUNCATED: u16 = 1265;
+pub(crate) const DATA_TRUNCATED: u16 = 1265;
 /// Server error: the statement cannot be prepared or executed in bulk.
-pub const UNSUPPORTED_PREPARED_STATEMENT: u16 = 1295;
-pub const NO_SUCH_THREAD: u16 = 1094;
-pub const NO_SUCH_VARIABLE: u16 = 1193;
+pub(crate) const UNSUPPORTED_PREPARED_STATEMENT: u16 = 1295;
+pub(crate) const NO_SUCH_THREAD: u16 = 1094;
+pub(crate) const NO_SUCH_VARIABLE: u16 = 1193;
 /// Server error: a character set conversion failed. It also occurs when listing sessions or
 /// transactions; see `MysqlSession::query_with_timeout`.
-pub const CANNOT_CONVERT_STRING: u16 = 3854;
+pub(crate) const CANNOT_CONVERT_STRING: u16 = 3854;
 /// Server error: the user lacks a table-level privilege.
-pub const TABLE_DENIED: u16 = 1142;
-pub const COLUMN_DENIED: u16 = 1143;
+pub(crate) const TABLE_DENIED: u16 = 1142;
+pub(crate) const COLUMN_DENIED: u16 = 1143;
 /// Server error: two members of an `ENUM` or `SET` are equal under the column's collation.
-pub const DUPLICATE_ENUM_VALUE: u16 = 1291;
-pub const NO_SUCH_TABLE: u16 = 1146;
+pub(crate) const DUPLICATE_ENUM_VALUE: u16 = 1291;
+pub(crate) const NO_SUCH_TABLE: u16 = 1146;
 /// Server errors for a foreign key whose referenced index, column or unique key is missing or has
 /// an incompatible type. MariaDB's `RENAME` reports all of these as 1025.
-pub const INVALID_FK_REFERENCE: [u16; 5] = [1025, 1822, 3734, 3780, 6125];
+pub(crate) const INVALID_FK_REFERENCE: [u16; 5] = [1025, 1822, 3734, 3780, 6125];
 /// MariaDB's errors for an invalid foreign key in `ALTER TABLE`, with and without a table rebuild.
-pub const MALFORMED_FOREIGN_KEY: [u16; 2] = [1005, 1825];
+pub(crate) const MALFORMED_FOREIGN_KEY: [u16; 2] = [1005, 1825];
 /// Server error: the user may not kill another user's session.
-pub const KILL_DENIED: u16 = 1095;
+pub(crate) const KILL_DENIED: u16 = 1095;
 /// Server error: access denied for an account that uses Unix socket authentication instead of a
 /// password.
 const ACCESS_DENIED_NO_PASSWORD: u16 = 1698;
 /// Server error: a global privilege is missing, such as the one needed to set another account as
 /// definer.
-pub const SPECIFIC_ACCESS_DENIED: u16 = 1227;
+pub(crate) const SPECIFIC_ACCESS_DENIED: u16 = 1227;
 
 /// Server error: creating a trigger or function requires `SUPER` because binary logging is enabled.
-pub const BINLOG_REQUIRES_SUPER: u16 = 1419;
+pub(crate) const BINLOG_REQUIRES_SUPER: u16 = 1419;
 
 /// Server errors for a login beyond `max_connections`, `max_user_connections` or the account's limit.
-pub const TOO_MANY_CONNECTIONS: [u16; 3] = [1040, 1203, 1226];
+pub(crate) const TOO_MANY_CONNECTIONS: [u16; 3] = [1040, 1203, 1226];
 
 /// Server errors for a definition that refers to a missing database, column, table, routine,
 /// definer or sequence.
-pub const MISSING_DEPENDENCY: [u16; 8] = [1049, 1054, 1109, 1146, 1305, 1356, 1449, 4091];
+pub(crate) const MISSING_DEPENDENCY: [u16; 8] = [1049, 1054, 1109, 1146, 1305, 1356, 1449, 4091];
 
 /// A classified statement error with the server's error number. The number is 0 if the error did
 /// not come from the server.
@@ -70,7 +70,7 @@ impl From<MysqlError> for Error {
 
 impl MysqlError {
     /// Builds a transient timeout error. The outcome of the statement is unknown.
-    pub fn timed_out(endpoint: &str, what: &str) -> MysqlError {
+    pub(crate) fn timed_out(endpoint: &str, what: &str) -> MysqlError {
         MysqlError {
             number: 0,
             error: Error::transient(
@@ -82,12 +82,12 @@ impl MysqlError {
 }
 
 /// Returns whether `KILL QUERY` ended a statement, which leaves its transaction intact.
-pub fn is_cancellation(error: &Error) -> bool {
+pub(crate) fn is_cancellation(error: &Error) -> bool {
     error.has_server_code(&ServerCode::Number(QUERY_INTERRUPTED.into()))
 }
 
 /// Classifies a driver error from `endpoint`, which has the given role in the job.
-pub fn classify(error: &Driver, endpoint: &str, role: Role) -> MysqlError {
+pub(crate) fn classify(error: &Driver, endpoint: &str, role: Role) -> MysqlError {
     let (number, class, code, words) = match error {
         Driver::Server(server) => {
             let (class, code) = classify_server_error(server.code, &server.message, role);
@@ -135,7 +135,7 @@ pub fn classify(error: &Driver, endpoint: &str, role: Role) -> MysqlError {
 }
 
 /// Whether the server rejected a row because its key already exists.
-pub fn is_duplicate_key(error: &Error) -> bool {
+pub(crate) fn is_duplicate_key(error: &Error) -> bool {
     error.has_server_code(&ServerCode::Number(DUPLICATE_KEY.into()))
 }
 
@@ -150,7 +150,7 @@ fn classify_driver_error(driver: &DriverError, role: Role) -> (ErrorClass, Code)
 }
 
 /// Returns the generic error code for a failure on the source or target.
-pub fn generic_code(role: Role) -> Code {
+pub(crate) fn generic_code(role: Role) -> Code {
     match role {
         Role::Source => Code::SourceFailed,
         Role::Target => Code::TargetRejected,

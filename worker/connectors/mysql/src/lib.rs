@@ -4,6 +4,8 @@
 //! capture (CDC) and cutover. Both flavors share one implementation, which detects their
 //! differences at run time.
 
+#![warn(unreachable_pub)]
+
 mod apply;
 pub mod catalog;
 pub mod cdc;

@@ -12,28 +12,29 @@ use sqlx::postgres::PgDatabaseError;
 
 use crate::connection::quote::{ident, quote_literal};
 
-pub const LOCK_NOT_AVAILABLE: &str = "55P03";
-pub const TOO_MANY_CONNECTIONS: &str = "53300";
+pub(crate) const LOCK_NOT_AVAILABLE: &str = "55P03";
+pub(crate) const TOO_MANY_CONNECTIONS: &str = "53300";
 /// Also reported by PREPARE TRANSACTION when `max_prepared_transactions` is reached.
-pub const OUT_OF_MEMORY: &str = "53200";
-pub const UNIQUE_VIOLATION: &str = "23505";
+pub(crate) const OUT_OF_MEMORY: &str = "53200";
+pub(crate) const UNIQUE_VIOLATION: &str = "23505";
 const EXCLUSION_VIOLATION: &str = "23P01";
-pub const FOREIGN_KEY_VIOLATION: &str = "23503";
-pub const INSUFFICIENT_PRIVILEGE: &str = "42501";
-pub const UNDEFINED_TABLE: &str = "42P01";
+pub(crate) const FOREIGN_KEY_VIOLATION: &str = "23503";
+pub(crate) const INSUFFICIENT_PRIVILEGE: &str = "42501";
+pub(crate) const UNDEFINED_TABLE: &str = "42P01";
 /// SQLSTATEs of a foreign key whose referenced table, column or unique key is missing, or whose
 /// column types do not match.
-pub const INVALID_REFERENCE_SQLSTATES: [&str; 4] = [UNDEFINED_TABLE, "42703", "42830", "42804"];
+pub(crate) const INVALID_REFERENCE_SQLSTATES: [&str; 4] =
+    [UNDEFINED_TABLE, "42703", "42830", "42804"];
 /// SQLSTATE that COMMIT PREPARED returns if the transaction does not exist.
-pub const UNDEFINED_OBJECT: &str = "42704";
+pub(crate) const UNDEFINED_OBJECT: &str = "42704";
 /// SQLSTATE that COMMIT PREPARED returns while another session is finishing the transaction.
-pub const NOT_IN_PREREQUISITE_STATE: &str = "55000";
+pub(crate) const NOT_IN_PREREQUISITE_STATE: &str = "55000";
 /// Maximum number of characters kept from each field of a server error, which can quote arbitrarily
 /// long values.
 const MESSAGE_CHARS_MAX: usize = 400;
 
 /// The cause of an aborted COPY FROM STDIN.
-pub enum CopyInError {
+pub(crate) enum CopyInError {
     Driver(sqlx::Error),
     /// A value could not be encoded.
     Encoding(Error),
@@ -55,7 +56,7 @@ impl From<PgError> for Error {
 
 impl PgError {
     /// Returns a timeout error. The outcome of the statement is unknown.
-    pub fn timed_out(endpoint: &str, what: &str) -> PgError {
+    pub(crate) fn timed_out(endpoint: &str, what: &str) -> PgError {
         PgError::unreachable(format!(
             "{endpoint}: timed out waiting for a response to {what}"
         ))
@@ -68,7 +69,7 @@ impl PgError {
 
     /// Returns whether a function failed on an unqualified name that `search_path` does not
     /// resolve.
-    pub fn is_search_path_error(&self) -> bool {
+    pub(crate) fn is_search_path_error(&self) -> bool {
         let remedies = self.error.failure.remedies();
         remedies
             .iter()
@@ -92,7 +93,7 @@ impl PgError {
 }
 
 /// Classifies a driver error from `endpoint`, which is the source or target according to `role`.
-pub fn classify(error: &Driver, endpoint: &str, role: Role) -> PgError {
+pub(crate) fn classify(error: &Driver, endpoint: &str, role: Role) -> PgError {
     let (sqlstate, class, code, message) = match error {
         Driver::Database(database) => {
             match database.try_downcast_ref::<PgDatabaseError>() {
@@ -147,17 +148,17 @@ pub fn classify(error: &Driver, endpoint: &str, role: Role) -> PgError {
 }
 
 /// Whether the server rejected a row because its key already exists.
-pub fn is_duplicate_key(error: &Error) -> bool {
+pub(crate) fn is_duplicate_key(error: &Error) -> bool {
     error.has_server_code(&ServerCode::SqlState(UNIQUE_VIOLATION.to_owned()))
 }
 
-pub fn is_exclusion_violation(error: &Error) -> bool {
+pub(crate) fn is_exclusion_violation(error: &Error) -> bool {
     error.has_server_code(&ServerCode::SqlState(EXCLUSION_VIOLATION.to_owned()))
 }
 
 /// Whether a system function or view is revoked, missing or unsupported. Amazon Aurora rejects some
 /// WAL functions always (0A000), and others unless `wal_level` is `logical` (55000).
-pub fn is_unavailable(error: &Error) -> bool {
+pub(crate) fn is_unavailable(error: &Error) -> bool {
     [
         INSUFFICIENT_PRIVILEGE,
         UNDEFINED_TABLE,
@@ -170,7 +171,7 @@ pub fn is_unavailable(error: &Error) -> bool {
 }
 
 /// Classifies the body of an ErrorResponse message.
-pub fn classify_response(body: &[u8], endpoint: &str, role: Role) -> PgError {
+pub(crate) fn classify_response(body: &[u8], endpoint: &str, role: Role) -> PgError {
     let fields = ErrorFields::parse(body);
     let server_error = ServerErrorFields {
         sqlstate: fields.code.as_deref().unwrap_or_default(),
@@ -184,7 +185,7 @@ pub fn classify_response(body: &[u8], endpoint: &str, role: Role) -> PgError {
 }
 
 /// The fields of an error reported by the server.
-pub struct ServerErrorFields<'a> {
+pub(crate) struct ServerErrorFields<'a> {
     pub sqlstate: &'a str,
     pub message: &'a str,
     pub detail: Option<&'a str>,
@@ -195,7 +196,7 @@ pub struct ServerErrorFields<'a> {
 
 impl ServerErrorFields<'_> {
     /// Classifies this server error for `endpoint` in its `role`, and adds any specific remedies.
-    pub fn classify(&self, endpoint: &str, role: Role) -> PgError {
+    pub(crate) fn classify(&self, endpoint: &str, role: Role) -> PgError {
         let words = self.describe();
         let (class, code, words) = if self.is_row_too_large() {
             let words = format!(
@@ -317,7 +318,7 @@ fn truncate_message(text: &str) -> String {
 }
 
 /// Returns the error code for a source or target failure that has no more specific code.
-pub fn generic_code(role: Role) -> Code {
+pub(crate) fn generic_code(role: Role) -> Code {
     match role {
         Role::Source => Code::SourceFailed,
         Role::Target => Code::TargetRejected,
@@ -379,7 +380,7 @@ fn quotes_an_oid(message: &str) -> bool {
 
 /// Returns the remedy for an operation that only an object's owner may perform. Both role names
 /// must be quoted. The owner may be an administrator, so the remedy states what the grant implies.
-pub fn ownership_remedy(owner: &str, user: &str) -> String {
+pub(crate) fn ownership_remedy(owner: &str, user: &str) -> String {
     format!(
         "GRANT {owner} TO {user}; -- grants every privilege of {owner}; if that role is a \
          superuser, transfer ownership or connect as the owner instead"

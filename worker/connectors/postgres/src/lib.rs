@@ -4,6 +4,8 @@
 //! uses logical replication with `pgoutput`. This file implements the connector traits by
 //! delegating to the submodules.
 
+#![warn(unreachable_pub)]
+
 mod apply;
 mod catalog;
 mod cdc;

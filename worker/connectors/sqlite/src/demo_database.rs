@@ -46,7 +46,7 @@ CREATE INDEX order_items_by_sku ON order_items (sku);";
 
 /// Creates the sample database with about `rows` rows in four related tables. `path` must not
 /// exist.
-pub async fn create_demo_database(path: &Path, rows: u32) -> Result<()> {
+pub(crate) async fn create_demo_database(path: &Path, rows: u32) -> Result<()> {
     create_sample_database(path, rows, 0).await
 }
 
@@ -120,7 +120,7 @@ fn insert_series(table: &str, n: u32, seed: u32, values: &str) -> String {
 }
 
 /// Returns the row count and checksum of every table except SQLite's internal tables.
-pub async fn checksum_tables(path: &Path) -> Result<Vec<DemoTableChecksum>> {
+pub(crate) async fn checksum_tables(path: &Path) -> Result<Vec<DemoTableChecksum>> {
     run_blocking(path, checksum_blocking).await
 }
 

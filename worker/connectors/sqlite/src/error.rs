@@ -24,9 +24,9 @@ const PERM: u32 = 3;
 const AUTH: u32 = 23;
 
 /// All constraints share one primary result code.
-pub const UNIQUE_VIOLATION: &str = "UNIQUE constraint failed: ";
+pub(crate) const UNIQUE_VIOLATION: &str = "UNIQUE constraint failed: ";
 
-pub fn is_duplicate_key(error: &Error) -> bool {
+pub(crate) fn is_duplicate_key(error: &Error) -> bool {
     error.server_message().starts_with(UNIQUE_VIOLATION)
 }
 
@@ -36,19 +36,19 @@ fn primary_code(error: &Driver) -> Option<u32> {
 }
 
 /// Returns whether the error is a lock conflict, so that a retry may succeed.
-pub fn is_busy(error: &Driver) -> bool {
+pub(crate) fn is_busy(error: &Driver) -> bool {
     matches!(primary_code(error), Some(BUSY | LOCKED))
 }
 
 /// Returns whether SQLite reported a corrupt database.
-pub fn is_corruption(error: &Error) -> bool {
+pub(crate) fn is_corruption(error: &Error) -> bool {
     let server = error.failure.server_error();
     server.is_some_and(|server| server.code == ServerCode::Number(CORRUPT))
 }
 
 /// Returns whether a statement failed because it needs an application-defined function or
 /// collation.
-pub fn needs_app_extension(error: &Error) -> bool {
+pub(crate) fn needs_app_extension(error: &Error) -> bool {
     let lacks = ["no such collation", "no such function", "unknown function"];
     lacks
         .iter()
@@ -57,7 +57,7 @@ pub fn needs_app_extension(error: &Error) -> bool {
 
 /// Converts a driver error to a connector error that gives the file, the operation and SQLite's
 /// message.
-pub fn classify(role: Role, path: &Path, doing: &str, error: &Driver) -> Error {
+pub(crate) fn classify(role: Role, path: &Path, doing: &str, error: &Driver) -> Error {
     let words = match error {
         Driver::SqliteFailure(_, Some(words)) => words.clone(),
         Driver::SqlInputError { msg, .. } => msg.clone(),

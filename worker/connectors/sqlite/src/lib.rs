@@ -4,6 +4,8 @@
 //! that stays open until the commit decision. Open transactions do not survive a process crash, so
 //! recovery relies only on the ledger.
 
+#![warn(unreachable_pub)]
+
 mod apply;
 mod catalog;
 mod cdc;

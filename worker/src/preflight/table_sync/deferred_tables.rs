@@ -7,7 +7,7 @@ use common::spec::job::JobSpec;
 use crate::task::inspect::planned_catalog::PlannedCatalog;
 
 /// Returns whether the job may sync any of the `tables` of its `source` when writes stop.
-pub fn is_required<'a>(
+pub(crate) fn is_required<'a>(
     spec: &JobSpec,
     source: Engine,
     mut tables: impl Iterator<Item = &'a TableSchema>,
@@ -22,7 +22,7 @@ pub fn is_required<'a>(
 }
 
 /// `planned` must have the job's claims.
-pub fn check(spec: &JobSpec, planned: &PlannedCatalog<'_>) -> Option<Check> {
+pub(crate) fn check(spec: &JobSpec, planned: &PlannedCatalog<'_>) -> Option<Check> {
     let catalog = planned.catalog();
     let tables = catalog.tables.iter().map(|table| &table.schema);
     if !is_required(

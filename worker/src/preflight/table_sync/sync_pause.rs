@@ -13,7 +13,7 @@ use crate::task::inspect::planned_catalog::PlannedCatalog;
 /// About two minutes at the rate that the estimate of a final sync assumes.
 const LARGE_TABLE_BYTES: u64 = 1 << 30;
 
-pub fn applies(spec: &JobSpec, table: &TableSchema) -> bool {
+pub(crate) fn applies(spec: &JobSpec, table: &TableSchema) -> bool {
     table.bytes_estimate > LARGE_TABLE_BYTES
         && spec.follow == FollowMode::Live
         && spec.purpose.is_migration()
@@ -21,7 +21,7 @@ pub fn applies(spec: &JobSpec, table: &TableSchema) -> bool {
         && spec.reverse.is_none()
 }
 
-pub fn check(spec: &JobSpec, planned: &PlannedCatalog<'_>) -> Option<Check> {
+pub(crate) fn check(spec: &JobSpec, planned: &PlannedCatalog<'_>) -> Option<Check> {
     let tables = &planned.catalog().tables;
     if !tables.iter().any(|it| applies(spec, &it.schema)) {
         return None;

@@ -18,7 +18,7 @@ use crate::runtime::work_unit_context::TaskContext;
 
 /// Returns the end position of the parent backup, after checking that the source's change log is
 /// still available from there.
-pub async fn parent_end_position(
+pub(crate) async fn parent_end_position(
     ctx: &TaskContext,
     since: &IncrementalBase,
 ) -> Result<StartPosition> {
@@ -49,7 +49,7 @@ pub async fn parent_end_position(
 
 /// Returns the CDC task's result. The leader is not told about the tables that an incremental backup
 /// has altered, added or suspended, because only the archive and later jobs need them.
-pub fn check_incremental_result(
+pub(crate) fn check_incremental_result(
     ctx: &TaskContext,
     followed: Result<TaskResult>,
 ) -> Result<TaskResult> {
@@ -80,7 +80,7 @@ fn advise_full_backup(ctx: &TaskContext, mut error: Error) -> Error {
 
 /// Records in the archive that the source retains its change log for this full backup. Runs before
 /// the backup completes, so that the log can be released later whatever the outcome.
-pub async fn record_log_retention(ctx: &TaskContext) -> Result<()> {
+pub(crate) async fn record_log_retention(ctx: &TaskContext) -> Result<()> {
     if ctx.job.spec.chain != Some(BackupChainRole::Begins) {
         return Ok(());
     }
@@ -90,7 +90,7 @@ pub async fn record_log_retention(ctx: &TaskContext) -> Result<()> {
 
 /// Releases the change log retained for older backup chains. A chain is kept if it has the latest backup
 /// or a backup in progress, or is not closed yet. After a failure, the next backup tries again.
-pub async fn release_superseded_logs(ctx: &TaskContext) {
+pub(crate) async fn release_superseded_logs(ctx: &TaskContext) {
     let begins = ctx.job.spec.chain == Some(BackupChainRole::Begins);
     if !begins && ctx.job.spec.since().is_none() {
         return;

@@ -23,7 +23,7 @@ const UNBATCHED_PERIOD: Duration = Duration::from_secs(5);
 const SHOWN_SQL_BYTES_MAX: usize = 600;
 
 /// The condition that all rows of a source table must satisfy.
-pub struct MergedShard {
+pub(crate) struct MergedShard {
     table: String,
     text: String,
     filter: Expression,
@@ -32,7 +32,7 @@ pub struct MergedShard {
 
 impl MergedShard {
     /// Returns `None` unless the job reads a sharded table from a shard.
-    pub fn of_table(ctx: &TaskContext, table: &TablePlan) -> Result<Option<MergedShard>> {
+    pub(crate) fn of_table(ctx: &TaskContext, table: &TablePlan) -> Result<Option<MergedShard>> {
         let plan = ctx.plan()?;
         let Some(text) = plan.placement_filter(&ctx.job.spec, table) else {
             return Ok(None);
@@ -53,7 +53,7 @@ impl MergedShard {
         }))
     }
 
-    pub fn check_row(&self, row: &OwnedRow) -> std::result::Result<(), Failure> {
+    pub(crate) fn check_row(&self, row: &OwnedRow) -> std::result::Result<(), Failure> {
         match self
             .filter
             .is_true(&Vec::from_iter(row.iter().map(Option::as_deref)))
@@ -63,7 +63,11 @@ impl MergedShard {
         }
     }
 
-    pub async fn check_stored_rows(&self, ctx: &TaskContext, rows: ReadRequest) -> Result<()> {
+    pub(crate) async fn check_stored_rows(
+        &self,
+        ctx: &TaskContext,
+        rows: ReadRequest,
+    ) -> Result<()> {
         let misplaced = rows.matching(Some(format!("NOT {}", self.sql)));
         match ctx.source()?.count_rows(misplaced).await? {
             None | Some(0) => Ok(()),
@@ -94,7 +98,7 @@ pub(super) struct SiblingConflicts {
 
 impl SiblingConflicts {
     /// Returns the time to wait if another shard's replication may remove the cause of `error`.
-    pub fn retry_delay(&mut self, ctx: &TaskContext, error: &Error) -> Option<Duration> {
+    pub(crate) fn retry_delay(&mut self, ctx: &TaskContext, error: &Error) -> Option<Duration> {
         let is_conflict = error.class == ErrorClass::Permanent
             && ctx.plan().ok()?.merges_shard(&ctx.job.spec)
             && ctx.target().ok()?.is_unique_conflict(error);
@@ -110,12 +114,12 @@ impl SiblingConflicts {
     }
 
     /// The other shard may itself wait for a delete that precedes the conflict in the same batch.
-    pub fn prevents_batching(&self) -> bool {
+    pub(crate) fn prevents_batching(&self) -> bool {
         self.unbatched_until
             .is_some_and(|until| Instant::now() < until)
     }
 
-    pub fn record_commit(&mut self) {
+    pub(crate) fn record_commit(&mut self) {
         self.since_commit = 0;
     }
 }

@@ -37,12 +37,12 @@ use connector_base::api::change_stream_and_applier::{ChangeEvent, SchemaChangeEv
 use connector_base::{ChangeStream, Connector, LookupSnapshot, Result};
 use tokio::time::{Instant, sleep, timeout};
 
-pub use self::apply::buffer::{ApplyBuffer, take_fence, unlogged_cascades};
+pub(super) use self::apply::buffer::{ApplyBuffer, take_fence, unlogged_cascades};
 use self::apply::cascade_tracker::VacatedKeys;
 pub(super) use self::apply::cascade_tracker::unfiltered_changes;
 pub(super) use self::apply::missed_cascades::explain_difference;
 pub(super) use self::apply::target_session::lane_session;
-pub use self::apply::unique_conflicts::DisplacingApplier;
+pub(crate) use self::apply::unique_conflicts::DisplacingApplier;
 use self::merged_shard::SiblingConflicts;
 use self::progress::CdcProgressReporter;
 use self::schema_change::alteration::releasable_tables;
@@ -138,7 +138,7 @@ struct GroupEnd {
     exit: Option<StreamExit>,
 }
 
-pub async fn run(
+pub(super) async fn run(
     ctx: &TaskContext,
     from: StartPosition,
     to: CdcStopPoint,
@@ -165,7 +165,7 @@ pub async fn run(
 
 /// Applies changes exactly up to position `end`, as far as the change log allows: SQLite's log
 /// returns rows as they are at read time.
-pub async fn apply_up_to(
+pub(crate) async fn apply_up_to(
     ctx: &TaskContext,
     from: StartPosition,
     unreplicated: UnreplicatedTables,

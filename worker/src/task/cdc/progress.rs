@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 use crate::runtime::progress_meter::ProgressMeter;
 use crate::runtime::work_unit_context::TaskContext;
 
-pub struct CdcProgressReporter {
+pub(super) struct CdcProgressReporter {
     meter: Arc<ProgressMeter>,
     initial_counts: Option<ChangeCounts>,
     /// The position for which the change log's state is polled.
@@ -26,7 +26,7 @@ pub struct CdcProgressReporter {
 }
 
 impl CdcProgressReporter {
-    pub fn new(ctx: &TaskContext, source: Arc<dyn Connector>) -> CdcProgressReporter {
+    pub(super) fn new(ctx: &TaskContext, source: Arc<dyn Connector>) -> CdcProgressReporter {
         let (position, at) = watch::channel(Position::default());
         let mut poller = JoinSet::new();
         let meter = Arc::clone(&ctx.meter);
@@ -52,25 +52,25 @@ impl CdcProgressReporter {
     }
 
     /// Reports the number of changes read from the log, whether or not they are applied.
-    pub fn record_read(&mut self, counts: ChangeCounts) {
+    pub(crate) fn record_read(&mut self, counts: ChangeCounts) {
         let counts = self.counts_since_start(counts);
         self.meter.update_cdc(|progress| progress.read = counts);
     }
 
     /// Returns whether a transaction committed at this time is old enough for the task to count as
     /// lagging.
-    pub fn is_behind(&self, committed_at: Millis) -> bool {
+    pub(crate) fn is_behind(&self, committed_at: Millis) -> bool {
         now_ms().saturating_sub(committed_at.0) > limits::FOLLOW_BEHIND_MS
     }
 
     /// Records that a complete source transaction was read.
-    pub fn record_transaction(&self, position: &Position, committed_at: Millis) {
+    pub(crate) fn record_transaction(&self, position: &Position, committed_at: Millis) {
         self.meter
             .update_lag(|lag, now| lag.record_read(position.order, committed_at.0, now));
     }
 
     /// Records that the target has committed this checkpoint.
-    pub fn record_applied(&mut self, checkpoint: &Checkpoint) {
+    pub(crate) fn record_applied(&mut self, checkpoint: &Checkpoint) {
         let counts = self.counts_since_start(checkpoint.counts);
         self.meter
             .update_lag(|lag, now| lag.record_applied(checkpoint, now));
@@ -83,7 +83,7 @@ impl CdcProgressReporter {
 
     /// Records that the target has all changes up to `reached`. `idle` means that the stream has no
     /// further events.
-    pub fn record_synced(&self, reached: &Position, idle: bool) {
+    pub(crate) fn record_synced(&self, reached: &Position, idle: bool) {
         self.meter.update_lag(|lag, now| {
             lag.advance_to(reached.order);
             if idle {
@@ -101,11 +101,11 @@ impl CdcProgressReporter {
 
     /// Reports that the target is transactionally consistent and has reached a recent end of the
     /// change log.
-    pub fn set_caught_up(&self) {
+    pub(crate) fn set_caught_up(&self) {
         self.meter.update_cdc(|progress| progress.caught_up = true);
     }
 
-    pub fn set_warning(&self, warning: Option<String>) {
+    pub(crate) fn set_warning(&self, warning: Option<String>) {
         self.meter
             .update_cdc(|progress| progress.warning = warning.map(CdcWarning::Retrying));
     }

@@ -37,7 +37,7 @@ const DISCARDED_BASELINE: &str = "discarded";
 
 const ALTERED_REASON: &str = "the table was altered or dropped while it was stale";
 
-pub async fn run(ctx: &TaskContext, task: ResyncTask) -> Result<TaskResult> {
+pub(crate) async fn run(ctx: &TaskContext, task: ResyncTask) -> Result<TaskResult> {
     match task {
         ResyncTask::Start {
             apart,
@@ -287,7 +287,7 @@ async fn capture(
 }
 
 /// Lists `tables` as altered in the checkpoint, so that a cutover builds their missing indexes.
-pub async fn record_late_indexes(ctx: &TaskContext, tables: &[TableNo]) -> Result<()> {
+pub(crate) async fn record_late_indexes(ctx: &TaskContext, tables: &[TableNo]) -> Result<()> {
     let (mut session, stored, checkpoint) = hold_fence(ctx).await?;
     let Some(mut checkpoint) = checkpoint else {
         return Err(Error::permanent(

@@ -26,7 +26,7 @@ use crate::task::copy::transforming_reader;
 
 /// The plan of a table. It is shared where possible, because the plans of 20,000 tables take hundreds
 /// of megabytes.
-pub enum TablePlanRef {
+pub(crate) enum TablePlanRef {
     Shared(Arc<Plan>, TableNo),
     Owned(Box<TablePlan>),
 }
@@ -49,7 +49,7 @@ impl Deref for TablePlanRef {
 }
 
 /// A replicated table, with its key columns and compiled transformation rules.
-pub struct ReplicatedTable {
+pub(crate) struct ReplicatedTable {
     pub plan: TablePlanRef,
     pub no: TableNo,
     /// Indexes of the key columns in the rows that are written. Empty for a keyless table.
@@ -78,7 +78,7 @@ pub struct ReplicatedTable {
 }
 
 /// One transformed row change, with its before and after images.
-pub struct RowChange {
+pub(crate) struct RowChange {
     pub op: ChangeOp,
     pub old: Option<OwnedRow>,
     pub new: Option<OwnedRow>,
@@ -88,7 +88,7 @@ pub struct RowChange {
 }
 
 impl ReplicatedTable {
-    pub fn new(
+    pub(crate) fn new(
         ctx: &TaskContext,
         plan: impl Into<TablePlanRef>,
         no: TableNo,
@@ -136,17 +136,17 @@ impl ReplicatedTable {
     /// Returns whether strict mode, if `requested`, is used. A filtered table avoids it: if only keys
     /// are logged, it is unknown whether the old row passed the filter. With an unknown scope, though,
     /// only strict mode tells the job's row from another with the same key.
-    pub fn is_strict(&self, requested: bool) -> bool {
+    pub(crate) fn is_strict(&self, requested: bool) -> bool {
         requested && (!self.plan.has_filter() || (self.scope.is_unknown() && !self.lacks_old_rows))
     }
 
-    pub fn new_accumulator(&self, strict: bool, in_order: bool) -> NetChangeBuilder {
+    pub(crate) fn new_accumulator(&self, strict: bool, in_order: bool) -> NetChangeBuilder {
         let net = NetChangeBuilder::new(self.no, self.columns, self.key.clone(), strict);
         if in_order { net.in_order() } else { net }
     }
 
     /// Transforms a batch into the row changes to apply, in order, and adds them to `counts`.
-    pub fn row_changes(
+    pub(crate) fn row_changes(
         &mut self,
         batch: &ChangeBatch,
         counts: &mut ChangeCounts,
@@ -194,7 +194,7 @@ impl ReplicatedTable {
     }
 
     /// Returns the changes of a batch as the target receives them, without any hidden data.
-    pub fn pretransform(&mut self, batch: &ChangeBatch) -> Result<ChangeBatch> {
+    pub(crate) fn pretransform(&mut self, batch: &ChangeBatch) -> Result<ChangeBatch> {
         let mut shaped = ChangeBatch {
             table: batch.table,
             ops: Vec::new(),
@@ -224,12 +224,12 @@ impl ReplicatedTable {
     }
 
     /// Returns whether rows of `batch` may be read again, which their target keys do not allow.
-    pub fn needs_source_keys(&self, batch: &ChangeBatch) -> bool {
+    pub(crate) fn needs_source_keys(&self, batch: &ChangeBatch) -> bool {
         !batch.unchanged.is_empty() && !self.is_pretransformed && self.plan.changes_key_values()
     }
 
     /// Records whether the next batches come from the spool.
-    pub fn set_spooled(&mut self, is_spooled: bool) {
+    pub(crate) fn set_spooled(&mut self, is_spooled: bool) {
         self.is_pretransformed = is_spooled && self.plan.hides_data();
     }
 
@@ -347,7 +347,7 @@ impl ReplicatedTable {
     }
 
     /// Returns the key that a row has after `patch`.
-    pub fn key_after(&self, patch: &RowPatch) -> Vec<Vec<u8>> {
+    pub(crate) fn key_after(&self, patch: &RowPatch) -> Vec<Vec<u8>> {
         let cells = self.key.iter().zip(&patch.key).map(|(index, old)| {
             let new = patch.cells.iter().find(|(at, _)| *at as usize == *index);
             new.and_then(|(_, cell)| cell.as_ref())
@@ -358,7 +358,7 @@ impl ReplicatedTable {
     }
 
     /// Returns the key values of a row.
-    pub fn key_of(&self, row: &OwnedRow) -> Vec<Vec<u8>> {
+    pub(crate) fn key_of(&self, row: &OwnedRow) -> Vec<Vec<u8>> {
         let cell = |index: &usize| row.get(*index).cloned().flatten().unwrap_or_default();
         self.key
             .iter()
@@ -367,7 +367,7 @@ impl ReplicatedTable {
     }
 
     /// Derives the source key from a target `key`, and appends it to `keys`.
-    pub fn push_source_key(&self, key: &[Vec<u8>], keys: &mut RowBatch) -> Result<()> {
+    pub(crate) fn push_source_key(&self, key: &[Vec<u8>], keys: &mut RowBatch) -> Result<()> {
         if self.plan.changes_key_values() {
             let mut failure =
                 self.full_rows_required("omits values, and its source key is unknown");
@@ -381,7 +381,7 @@ impl ReplicatedTable {
     }
 
     /// Returns the source value of a key value at `index`, for reading its row again.
-    pub fn source_value(&self, index: usize, cell: &[u8]) -> Result<Box<[u8]>> {
+    pub(crate) fn source_value(&self, index: usize, cell: &[u8]) -> Result<Box<[u8]>> {
         self.plan.source_value(index, cell).map(Box::from).ok_or_else(|| {
 let table = self.plan.source.full_name();
 let what = format!("a row of {table} must be read again, but its converted key does not identify it \
@@ -393,7 +393,7 @@ Error::refused(failure)
     }
 
     /// Applies the job's transformation rules to rows read directly from the source.
-    pub fn transform_rows(&mut self, batch: RowBatch) -> Result<RowBatch> {
+    pub(crate) fn transform_rows(&mut self, batch: RowBatch) -> Result<RowBatch> {
         match &mut self.transform {
             Some(transform) => transform.apply(batch).map_err(Error::refused),
             None => Ok(batch),
@@ -402,7 +402,7 @@ Error::refused(failure)
 }
 
 /// All replicated tables of a plan, by table number.
-pub type ReplicatedTables = BTreeMap<TableNo, ReplicatedTable>;
+pub(crate) type ReplicatedTables = BTreeMap<TableNo, ReplicatedTable>;
 
 /// Returns the statement that makes PostgreSQL log the full rows of `table`.
 fn replica_identity_full_sql(table: &TableSchema) -> String {

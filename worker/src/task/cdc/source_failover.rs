@@ -17,7 +17,7 @@ use super::spool;
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
 
-pub async fn run(ctx: &TaskContext, task: FailoverTask) -> Result<TaskResult> {
+pub(crate) async fn run(ctx: &TaskContext, task: FailoverTask) -> Result<TaskResult> {
     let identity = prove(ctx, &task)
         .await
         .map_err(|error| with_cause(error, &task.cause))?;

@@ -25,7 +25,7 @@ use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::inspect::schema_drift;
 
-pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
+pub(crate) async fn run(ctx: &TaskContext) -> Result<TaskResult> {
     let source = ctx.source()?;
     if let Some(text) = &ctx.job.spec.from {
         // The target already has the rows. Nothing is copied, so there is no need to wait for open
@@ -105,7 +105,7 @@ async fn identify_tables(ctx: &TaskContext, start: &StartPosition) {
 }
 
 /// Has the source retain the changes of the plan's tables, except the `skipped` ones, from now on.
-pub async fn secure(
+pub(crate) async fn secure(
     ctx: &TaskContext,
     source: &dyn Connector,
     skipped: BTreeSet<TableNo>,
@@ -163,7 +163,7 @@ async fn explain_setup_error(ctx: &TaskContext, source: &dyn Connector, error: E
 /// Returns the planned tables whose source definitions have changed. If the job cannot recreate its
 /// tables, a changed column type is an error instead, and final verification reports other
 /// differences.
-pub async fn find_outdated_tables(
+pub(crate) async fn find_outdated_tables(
     ctx: &TaskContext,
     source: &dyn Connector,
 ) -> Result<BTreeSet<TableNo>> {
@@ -174,7 +174,10 @@ pub async fn find_outdated_tables(
 }
 
 /// Like [`find_outdated_tables`], for the source tables `seen`.
-pub fn outdated_among(ctx: &TaskContext, seen: Vec<TableSchema>) -> Result<BTreeSet<TableNo>> {
+pub(crate) fn outdated_among(
+    ctx: &TaskContext,
+    seen: Vec<TableSchema>,
+) -> Result<BTreeSet<TableNo>> {
     let (plan, spec) = (ctx.plan()?, &ctx.job.spec);
     if !(spec.makes_tables() || spec.mirrors_schema()) || spec.target.is_archive() {
         return schema_drift::ensure_same_types(ctx, &seen).map(|()| BTreeSet::new());

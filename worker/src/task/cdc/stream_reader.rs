@@ -17,14 +17,14 @@ type QueuedEvent = (ChangeEvent, OwnedSemaphorePermit);
 
 /// A handle to the background reader of a change stream. It receives events and sends back
 /// confirmed positions.
-pub struct BackgroundReader {
+pub(super) struct BackgroundReader {
     events: mpsc::Receiver<QueuedEvent>,
     confirmed: watch::Sender<Option<Position>>,
     task: JoinSet<Result<()>>,
 }
 
 impl BackgroundReader {
-    pub fn start(stream: Box<dyn ChangeStream>) -> BackgroundReader {
+    pub(super) fn start(stream: Box<dyn ChangeStream>) -> BackgroundReader {
         let (sender, events) = mpsc::channel(limits::FOLLOW_EVENTS_QUEUE);
         let (confirmed, confirmations) = watch::channel(None);
         let mut task = JoinSet::new();
@@ -37,7 +37,7 @@ impl BackgroundReader {
     }
 
     /// Waits for the next event; an error ends the stream.
-    pub async fn next(&mut self) -> Result<ChangeEvent> {
+    pub(super) async fn next(&mut self) -> Result<ChangeEvent> {
         if let Some(event) = self.recv().await {
             return Ok(event);
         }
@@ -53,27 +53,27 @@ impl BackgroundReader {
     }
 
     /// Waits for the next event. Returns `None` if the stream has ended. Cancel safe.
-    pub async fn recv(&mut self) -> Option<ChangeEvent> {
+    pub(super) async fn recv(&mut self) -> Option<ChangeEvent> {
         self.events.recv().await.map(|(event, _)| event)
     }
 
     /// Returns the next event if one is queued, without waiting.
-    pub fn try_recv(&mut self) -> Option<ChangeEvent> {
+    pub(crate) fn try_recv(&mut self) -> Option<ChangeEvent> {
         self.events.try_recv().ok().map(|(event, _)| event)
     }
 
-    pub fn confirm(&self, position: &Position) {
+    pub(super) fn confirm(&self, position: &Position) {
         // Sending fails only if the stream has already ended.
         let _ = self.confirmed.send(Some(position.clone()));
     }
 
     /// Returns whether [`Self::next`] has returned an error.
-    pub fn has_failed(&self) -> bool {
+    pub(super) fn has_failed(&self) -> bool {
         self.task.is_empty()
     }
 
     /// Stops the background task and closes the stream.
-    pub async fn close(mut self) {
+    pub(super) async fn close(mut self) {
         self.task.shutdown().await;
     }
 }

@@ -10,7 +10,7 @@ use connector_base::{Error, Result, Role, WriteBlockRequest};
 
 use crate::runtime::work_unit_context::TaskContext;
 
-pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
+pub(crate) async fn run(ctx: &TaskContext) -> Result<TaskResult> {
     let (spec, target) = (&ctx.job.spec, ctx.target()?);
     let mut records = target.writable()?.job_records(&ctx.job.uid).await?;
     for txn in target.writable()?.prepared().await? {

@@ -8,7 +8,7 @@ use crate::connector;
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
 
-pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
+pub(crate) async fn run(ctx: &TaskContext) -> Result<TaskResult> {
     let source = ctx.source()?;
     let released = source.followable()?.release(&ctx.job.uid);
     match ctx.meter.timed(WaitOn::Source, released).await {

@@ -19,7 +19,7 @@ use crate::task::cutover::{active_side_record, shard_sequences, shards};
 use crate::task::schema::create_foreign_keys::{has_unvalidated_keys, validate_reloaded_keys};
 use crate::task::schema::{create_objects, existing_objects};
 
-pub async fn run(
+pub(crate) async fn run(
     ctx: &TaskContext,
     units: Vec<ResolveUnit>,
     partitions: u32,

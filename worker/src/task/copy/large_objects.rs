@@ -36,7 +36,7 @@ const EXCLUSION: &str = "-x 'large object *'";
 
 /// Makes the target's large objects equal to the source's. Without `last`, another task follows, so
 /// objects that keep changing are skipped.
-pub async fn run(ctx: &TaskContext, last: bool) -> Result<TaskResult> {
+pub(crate) async fn run(ctx: &TaskContext, last: bool) -> Result<TaskResult> {
     let (plan, spec) = (ctx.plan()?, &ctx.job.spec);
     if !spec.selects_large_objects() || plan.source.engine != plan.target.engine {
         return Ok(TaskResult::Done);
@@ -74,7 +74,7 @@ pub async fn run(ctx: &TaskContext, last: bool) -> Result<TaskResult> {
 
 /// Copies the large objects of a database that got its first one after a cutover had planned its
 /// tasks.
-pub async fn copy_unplanned(ctx: &TaskContext) -> Result<()> {
+pub(crate) async fn copy_unplanned(ctx: &TaskContext) -> Result<()> {
     let (plan, spec) = (ctx.plan()?, &ctx.job.spec);
     if plan.source.engine != plan.target.engine
         || plan.copies_large_objects(spec)
@@ -384,7 +384,7 @@ impl LargeObjectSync<'_> {
 
 /// Returns the omission if a job leaves the source's large objects behind.
 /// For a comparison, makes their entry in `objects` differ if they do.
-pub async fn review(
+pub(crate) async fn review(
     source: &dyn Connector,
     target: &dyn Connector,
     spec: &JobSpec,
@@ -428,7 +428,7 @@ pub async fn review(
 
 /// Returns the omission if a job selects `tables` that may refer to the source's large objects, but
 /// not the objects.
-pub fn find_referenced(
+pub(crate) fn find_referenced(
     spec: &JobSpec,
     tables: &[TableSchema],
     objects: &[SchemaObject],
@@ -465,7 +465,7 @@ pub fn find_referenced(
 }
 
 /// Warns that a job with CDC reads large objects later than the rows.
-pub fn check_cdc(spec: &JobSpec, catalog: &Catalog) -> Option<Check> {
+pub(crate) fn check_cdc(spec: &JobSpec, catalog: &Catalog) -> Option<Check> {
     let effect = match spec.follow {
         FollowMode::Live => {
             "a cutover reads all of them on both sides, which adds to the estimated downtime, \
@@ -495,7 +495,7 @@ pub fn check_cdc(spec: &JobSpec, catalog: &Catalog) -> Option<Check> {
 }
 
 /// Checks that a job would overwrite none of the target's large objects.
-pub async fn check(
+pub(crate) async fn check(
     source: &dyn Connector,
     target: &dyn Connector,
     spec: &JobSpec,

@@ -52,7 +52,11 @@ enum PrepareOutcome {
 }
 
 /// Copies the partitions of one lease in one transaction.
-pub async fn run(ctx: &TaskContext, specs: Vec<PartitionSpec>, decided: Option<Epoch>) -> UnitExit {
+pub(crate) async fn run(
+    ctx: &TaskContext,
+    specs: Vec<PartitionSpec>,
+    decided: Option<Epoch>,
+) -> UnitExit {
     let opened = match &specs[..] {
         [spec] => open_writer(ctx, spec.table).await,
         group => open_group_writer(ctx, group),
@@ -104,7 +108,7 @@ async fn abort(ctx: &TaskContext, writer: &mut dyn TargetWriter, error: Error) -
 }
 
 /// Commits the transaction that an earlier run of this lease left prepared.
-pub async fn commit_prepared(ctx: &TaskContext) -> UnitExit {
+pub(crate) async fn commit_prepared(ctx: &TaskContext) -> UnitExit {
     let WorkUnit::Partition(no) = ctx.lease.unit else {
         let what = format!(
             "cannot commit work unit {}: it is not a partition",

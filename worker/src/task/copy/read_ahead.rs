@@ -18,14 +18,14 @@ use crate::task::cell_codec::{read_row, write_cells};
 
 /// A temporary file with the batches of any number of reads. It stops growing after
 /// [`limits::READ_AHEAD_BYTES_MAX`].
-pub struct ReadAheadFile {
+pub(crate) struct ReadAheadFile {
     file: Arc<File>,
     bytes: u64,
 }
 
 /// The stored part of one read.
 #[derive(Clone)]
-pub struct StoredRead {
+pub(crate) struct StoredRead {
     file: Arc<File>,
     batches: Vec<StoredBatch>,
     server_count: Option<u64>,
@@ -41,7 +41,7 @@ struct StoredBatch {
 }
 
 /// Returns the batch size for a reader that is passed to [`after_yield`].
-pub fn batch_size(ctx: &TaskContext) -> BatchSize {
+pub(crate) fn batch_size(ctx: &TaskContext) -> BatchSize {
     if ctx.shared.lock_yields.has_yielded(ctx.lease) {
         BatchSize::default()
     } else {
@@ -50,7 +50,7 @@ pub fn batch_size(ctx: &TaskContext) -> BatchSize {
 }
 
 /// Opens a reader, and reads it ahead if an earlier run of the work unit has yielded.
-pub fn after_yield<F>(
+pub(crate) fn after_yield<F>(
     ctx: &TaskContext,
     opening: F,
 ) -> impl Future<Output = Result<Box<dyn SourceReader>>> + use<F>
@@ -74,13 +74,13 @@ where
 }
 
 impl ReadAheadFile {
-    pub fn create() -> Result<ReadAheadFile> {
+    pub(crate) fn create() -> Result<ReadAheadFile> {
         let file = Arc::new(tempfile::tempfile().map_err(file_error)?);
         Ok(ReadAheadFile { file, bytes: 0 })
     }
 
     /// Stores the reader's batches until it ends or the file is full.
-    pub async fn store(&mut self, reader: &mut dyn SourceReader) -> Result<StoredRead> {
+    pub(crate) async fn store(&mut self, reader: &mut dyn SourceReader) -> Result<StoredRead> {
         let mut batches = Vec::new();
         while self.bytes < limits::READ_AHEAD_BYTES_MAX
             && let Some(batch) = reader.next().await?
@@ -106,7 +106,7 @@ impl ReadAheadFile {
 
 impl StoredRead {
     /// Returns a reader that divides the stored batches to fit `size`.
-    pub fn reader(mut self, size: BatchSize, memory: MemoryReservation) -> StoredReader {
+    pub(crate) fn reader(mut self, size: BatchSize, memory: MemoryReservation) -> StoredReader {
         self.batches.reverse();
         StoredReader {
             stored: self,
@@ -119,7 +119,7 @@ impl StoredRead {
 }
 
 /// A reader of a [`StoredRead`]. Its lists of batches are in reverse order.
-pub struct StoredReader {
+pub(crate) struct StoredReader {
     stored: StoredRead,
     decoded: Vec<RowBatch>,
     size: BatchSize,

@@ -9,7 +9,7 @@ use common::schema::{CanonicalType, CellForm, Column};
 use connector_base::{Error, Result};
 
 /// The running digest and size of the rows read so far.
-pub struct DigestBuilder {
+pub(crate) struct DigestBuilder {
     columns: Vec<DigestColumn>,
     hasher: RowHasher,
     digest: Digest,
@@ -18,7 +18,7 @@ pub struct DigestBuilder {
 
 impl DigestBuilder {
     /// Creates an empty digest for the table's rows, valid for both source and target.
-    pub fn new(plan: &Plan, table: &TablePlan) -> DigestBuilder {
+    pub(crate) fn new(plan: &Plan, table: &TablePlan) -> DigestBuilder {
         let digested = |column: &Column| {
             if table.binary {
                 DigestColumn::as_it_is(&column.canonical)
@@ -43,7 +43,7 @@ impl DigestBuilder {
 
     /// Adds a batch to the digest and returns both. A huge batch is hashed on a blocking thread,
     /// because a gigabyte takes 0.1 s or more.
-    pub async fn add(mut self, batch: RowBatch) -> Result<(DigestBuilder, RowBatch)> {
+    pub(crate) async fn add(mut self, batch: RowBatch) -> Result<(DigestBuilder, RowBatch)> {
         if batch.columns() != self.columns.len() {
             let what = format!(
                 "the reader returned {} columns, but the plan has {}",
@@ -71,12 +71,12 @@ impl DigestBuilder {
         })
     }
 
-    pub fn add_blocking(&mut self, batch: &RowBatch) {
+    pub(crate) fn add_blocking(&mut self, batch: &RowBatch) {
         batch.digest_into(&self.columns, &mut self.hasher, &mut self.digest);
         self.bytes += batch.bytes() as u64;
     }
 
-    pub fn finish(self) -> LoadSummary {
+    pub(crate) fn finish(self) -> LoadSummary {
         LoadSummary {
             bytes: self.bytes,
             digest: self.digest,

@@ -15,7 +15,7 @@ use crate::task::inspect::schema_drift;
 use crate::task::verify::changed_rows;
 use crate::task::verify::schema_check::write_tracked_tables;
 
-pub async fn run(ctx: &TaskContext, before: Option<WriteCounters>) -> Result<TaskResult> {
+pub(crate) async fn run(ctx: &TaskContext, before: Option<WriteCounters>) -> Result<TaskResult> {
     let source = ctx.source()?;
     let now = match &before {
         Some(_) => source.mark().await?,
@@ -36,7 +36,11 @@ pub async fn run(ctx: &TaskContext, before: Option<WriteCounters>) -> Result<Tas
 }
 
 /// Compares only the write counters, and adds the target's horizon for the table's read-back.
-pub async fn probe(ctx: &TaskContext, table: TableNo, before: WriteCounters) -> Result<TaskResult> {
+pub(crate) async fn probe(
+    ctx: &TaskContext,
+    table: TableNo,
+    before: WriteCounters,
+) -> Result<TaskResult> {
     let is_busy = ctx.source()?.mark().await?.as_ref() != Some(&before);
     let horizon = Box::pin(changed_rows::target_horizon(ctx, table, &before, is_busy)).await?;
     let found = if is_busy {

@@ -19,7 +19,7 @@ use crate::runtime::work_unit_context::{TaskContext, WorkerServices};
 
 /// Compiles the table's transformation rules and value checks. Returns `None` if its rows are
 /// copied unchanged.
-pub fn compile_transform(ctx: &TaskContext, table: &TablePlan) -> Result<Option<Transform>> {
+pub(crate) fn compile_transform(ctx: &TaskContext, table: &TablePlan) -> Result<Option<Transform>> {
     let salts = match &table.rule {
         Some(rule) => resolve_salts(rule, &ctx.shared)?,
         None => BTreeMap::new(),
@@ -46,7 +46,7 @@ pub fn compile_transform(ctx: &TaskContext, table: &TablePlan) -> Result<Option<
 }
 
 /// Resolves the salts of a rule's hash-masked columns, keyed by column name.
-pub fn resolve_salts(
+pub(crate) fn resolve_salts(
     rule: &TableRule,
     shared: &WorkerServices,
 ) -> Result<BTreeMap<String, Vec<u8>>> {
@@ -76,7 +76,7 @@ pub fn resolve_salts(
 /// Opens a reader of transformed source rows. The callback receives the number of rows and bytes
 /// filtered out of each batch. A fully filtered batch is returned empty, so that throttling
 /// accounts for reading it.
-pub async fn read_transformed(
+pub(crate) async fn read_transformed(
     source: &dyn Connector,
     request: ReadRequest,
     transform: Option<Transform>,
@@ -87,7 +87,7 @@ pub async fn read_transformed(
 
 /// Opens a reader of transformed source rows for the copy. It uses the job's snapshot, if any, and
 /// fails at the end if the number of rows differs from the server's count.
-pub fn read_for_copy<F: Fn((u64, u64)) + Send + 'static>(
+pub(crate) fn read_for_copy<F: Fn((u64, u64)) + Send + 'static>(
     ctx: &TaskContext,
     request: ReadRequest,
     transform: Option<Transform>,
@@ -145,7 +145,7 @@ impl SourceReader for CountCheckingReader {
     }
 }
 
-pub fn with_rules(
+pub(crate) fn with_rules(
     reader: Box<dyn SourceReader>,
     transform: Option<Transform>,
     left_out: impl Fn((u64, u64)) + Send + 'static,

@@ -25,7 +25,7 @@ use crate::task::schema::create_foreign_keys::CONSTRAINT_COMMENT;
 use crate::task::verify::{missing_parents, schema_check};
 
 /// Runs the checks that need the replication job's plan, and lists the source's current omissions.
-pub async fn check(ctx: &TaskContext, step: &CutoverTask) -> Result<TaskResult> {
+pub(super) async fn check(ctx: &TaskContext, step: &CutoverTask) -> Result<TaskResult> {
     let mut checks = Box::pin(check_new_side(ctx, step)).await?;
     checks.extend(Box::pin(missing_parents::check(ctx, step.to.end())).await?);
     checks.extend(check_created_tables(ctx, step)?);
@@ -276,7 +276,7 @@ async fn find_unplanned_tables(ctx: &TaskContext) -> Result<Option<Failure>> {
 /// Fails if a database, table or column was added on the old side after the checks, because its
 /// data would be lost. Reads the full catalog, which can take seconds, only if an unknown name
 /// appears.
-pub async fn reject_late_ddl(ctx: &TaskContext, step: &CutoverTask) -> Result<()> {
+pub(crate) async fn reject_late_ddl(ctx: &TaskContext, step: &CutoverTask) -> Result<()> {
     Box::pin(new_databases::settle(ctx)).await?;
     if !ctx.plan()?.surveyed {
         return Ok(());

@@ -21,7 +21,7 @@ use crate::task::copy::large_objects;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-pub async fn run(ctx: &TaskContext, drain: DrainTask) -> Result<TaskResult> {
+pub(crate) async fn run(ctx: &TaskContext, drain: DrainTask) -> Result<TaskResult> {
     let (source, target) = (ctx.source()?, ctx.target()?);
     if drain.look {
         let checkpoint = target.writable()?.follow_mark(&ctx.job.uid).await?;

@@ -319,7 +319,10 @@ pub(super) async fn extend_write_block(
 }
 
 /// Installs the write-blocking triggers on the tables that reverse replication has just reloaded.
-pub async fn block_reloaded_tables(ctx: &TaskContext, tables: Vec<TableSchema>) -> Result<()> {
+pub(crate) async fn block_reloaded_tables(
+    ctx: &TaskContext,
+    tables: Vec<TableSchema>,
+) -> Result<()> {
     let spec = &ctx.job.spec;
     let reverse = spec
         .reverse

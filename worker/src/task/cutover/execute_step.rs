@@ -33,7 +33,7 @@ use crate::task::verify::schema_check;
 /// How long lifting a write block waits for the other server, which may be down.
 const ACTIVE_SIDE_WAIT: Duration = Duration::from_secs(5);
 
-pub async fn run(ctx: &TaskContext, step: CutoverTask) -> Result<TaskResult> {
+pub(crate) async fn run(ctx: &TaskContext, step: CutoverTask) -> Result<TaskResult> {
     let done = fault_point_after(&step.act).filter(|_| !step.drops_only_triggers());
     Box::pin(super::hook_checks::ensure_checked(ctx, &step)).await?;
     let result = execute_step(ctx, step).await?;

@@ -19,7 +19,7 @@ use crate::task::cdc::row_transform::{ReplicatedTable, ReplicatedTables};
 
 /// Fails, naming the table, if the source's change log has a row change or DDL for the job after
 /// the checkpoint.
-pub async fn ensure_no_late_writes(
+pub(crate) async fn ensure_no_late_writes(
     ctx: &TaskContext,
     from: &StartPosition,
     checkpoint: &Checkpoint,

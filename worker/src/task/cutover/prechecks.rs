@@ -28,7 +28,7 @@ use crate::task::verify::schema_check::is_same_dialect;
 const SAME_COLUMNS_CHECK: &str = "way-back-definitions";
 const NAMES_SHOWN_MAX: usize = 10;
 
-pub async fn run(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Check>> {
+pub(super) async fn run(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Check>> {
     let (old, new) = (
         CutoverEndpoint::open(ctx, step, step.to.other())?,
         CutoverEndpoint::open(ctx, step, step.to)?,
@@ -87,7 +87,7 @@ pub async fn run(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Check>> {
     }
 }
 
-pub fn needs_reverse(ctx: &TaskContext, step: &CutoverTask) -> bool {
+pub(crate) fn needs_reverse(ctx: &TaskContext, step: &CutoverTask) -> bool {
     ctx.job.spec.cutover.reverse && !step.without_reverse
 }
 
@@ -436,7 +436,7 @@ async fn plan_reverse_replication(
 
 /// Fails if a migrated table has gained a partition or an inheritance child since the first cutover. The change
 /// stream has a fixed list of tables, so the parent table would lack those rows on the other side.
-pub async fn unreplicated_children(
+pub(crate) async fn unreplicated_children(
     ctx: &TaskContext,
     step: &CutoverTask,
     old: &CutoverEndpoint,

@@ -14,7 +14,11 @@ const CHECK_NAME: &str = "probe";
 
 /// Returns the result of the login, or `None` if the job has no probe or the new side is a file. A
 /// failed login is only a warning while the cutover may still create the account (`is_final` is false).
-pub async fn check(ctx: &TaskContext, step: &CutoverTask, is_final: bool) -> Result<Option<Check>> {
+pub(super) async fn check(
+    ctx: &TaskContext,
+    step: &CutoverTask,
+    is_final: bool,
+) -> Result<Option<Check>> {
     let spec = &ctx.job.spec;
     let Some(probe) = &spec.cutover.probe else {
         return Ok(None);

@@ -61,7 +61,10 @@ pub(super) async fn interleave(ctx: &TaskContext, plan: &Plan, side: Side) -> Re
 
 /// Interleaves the sequences of a split that completes without a cutover. `altered` is the plan with
 /// the tables that CDC has added or changed.
-pub async fn interleave_at_completion(ctx: &TaskContext, altered: Option<Arc<Plan>>) -> Result<()> {
+pub(crate) async fn interleave_at_completion(
+    ctx: &TaskContext,
+    altered: Option<Arc<Plan>>,
+) -> Result<()> {
     if !ctx.job.spec.loads_live_database() || group_of(ctx).and_then(|it| it.key_series()).is_none()
     {
         return Ok(());
@@ -79,7 +82,7 @@ pub async fn interleave_at_completion(ctx: &TaskContext, altered: Option<Arc<Pla
 
 /// In the reverse replication of a shard, keeps reporting unplanned tables, and sequences that are not
 /// interleaved. Sterna does not alter those, because the application may be using them.
-pub async fn watch(ctx: &TaskContext, task: Option<&TaskKind>) -> Infallible {
+pub(crate) async fn watch(ctx: &TaskContext, task: Option<&TaskKind>) -> Infallible {
     let is_cdc = matches!(task, Some(TaskKind::Follow { .. })) && ctx.job.spec.reverse.is_some();
     let Some(group) = group_of(ctx).filter(|it| is_cdc && it.has_shards()) else {
         return std::future::pending().await;

@@ -24,7 +24,7 @@ use crate::runtime::work_unit_context::TaskContext;
 use crate::stored_tables::mapped_definitions;
 
 /// Fails if the auto-increment columns of a split's target could generate the keys of another shard.
-pub async fn check_counters(target: &dyn Connector, plan: &Plan) -> Option<Check> {
+pub(crate) async fn check_counters(target: &dyn Connector, plan: &Plan) -> Option<Check> {
     let series = plan.strategy.group.as_ref()?.key_series()?;
     match target.guardable().ok()?.auto_increment_series().await {
         Ok(actual) => check_shard_counters(plan, series, actual?),

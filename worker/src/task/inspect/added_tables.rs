@@ -22,7 +22,7 @@ use crate::task::verify::schema_check::load_checkpoint;
 /// Fails if the job is a reload, and one of its `tables` is new to the parent job but has rows on
 /// the target, unless the target mode permits deleting them. If the job can adopt an existing
 /// table instead, the failure names that table, and the leader restarts the reload in place.
-pub async fn ensure_absent_from_target(
+pub(crate) async fn ensure_absent_from_target(
     ctx: &TaskContext,
     target: &dyn Connector,
     tables: &[TableSchema],

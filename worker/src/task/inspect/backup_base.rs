@@ -16,7 +16,7 @@ use connector_archive::store::schema_file::source_definition;
 use connector_base::{Error, Result};
 
 /// Describes how the source table `now` differs from its `planned` layout, if it does.
-pub fn layout_change(
+pub(crate) fn layout_change(
     spec: &JobSpec,
     engine: Engine,
     planned: &TableSchema,
@@ -41,7 +41,7 @@ pub fn layout_change(
 ///
 /// A table whose values DDL may have replaced does not count. The schema trace recognizes such a
 /// statement only if it starts from the earlier definition.
-pub fn retain_unchanged(
+pub(crate) fn retain_unchanged(
     tables: &mut Vec<TableSchema>,
     base: &[TableSchema],
     spec: &JobSpec,
@@ -59,7 +59,7 @@ pub fn retain_unchanged(
 }
 
 /// Gives the catalog exactly the tables of `base`, with their current definitions if it has them.
-pub fn restore_changed(catalog: &mut Catalog, mut base: Vec<TableSchema>) {
+pub(crate) fn restore_changed(catalog: &mut Catalog, mut base: Vec<TableSchema>) {
     let current = Vec::from_iter(catalog.tables.drain(..).map(|table| table.schema));
     let current = TableIndex::new(&current);
     for table in &mut base {
@@ -78,7 +78,7 @@ pub fn restore_changed(catalog: &mut Catalog, mut base: Vec<TableSchema>) {
 
 /// Fails if a table has lost a planned constraint. A full backup stores the planned definitions, and
 /// could not be restored if its rows violated them.
-pub fn require_constraints(
+pub(crate) fn require_constraints(
     engine: Engine,
     plans: &[TablePlan],
     tables: &[TableSchema],

@@ -28,7 +28,7 @@ type Obstacle = (Reason, String);
 
 /// What inspection has found out about the foreign keys of a job's tables.
 #[derive(Default)]
-pub struct InspectedKeys {
+pub(crate) struct InspectedKeys {
     /// The tables that a cascade from outside the job can change, or `None` if no key cascades.
     pub cascaded: Option<Vec<String>>,
     pub omitted: Vec<Item>,
@@ -39,14 +39,14 @@ pub struct InspectedKeys {
 
 impl InspectedKeys {
     /// An incremental backup defers only those tables of its `base` that the chain already copies.
-    pub fn continue_chain(&mut self, base: &[TableSchema]) {
+    pub(crate) fn continue_chain(&mut self, base: &[TableSchema]) {
         let reached = reached_from_outside(&Vec::from_iter(base));
         self.cascaded = has_cascades(base).then(|| Vec::from_iter(reached));
     }
 }
 
 /// Removes the omitted keys from `tables`. `others` are the tables of a reload's parent job.
-pub async fn resolve_keys(
+pub(crate) async fn resolve_keys(
     (target, at_target): (&dyn Connector, &Inspection),
     at_source: &Inspection,
     spec: &JobSpec,
@@ -106,7 +106,7 @@ pub async fn resolve_keys(
 }
 
 /// Warns that new keys constrain tables outside the job, which may be production's even for a test copy.
-pub fn check_outside_parents(spec: &JobSpec, catalog: &Catalog) -> Option<Check> {
+pub(crate) fn check_outside_parents(spec: &JobSpec, catalog: &Catalog) -> Option<Check> {
     if spec.target.is_archive() {
         return check_chain(spec, catalog);
     }
@@ -133,7 +133,7 @@ pub fn check_outside_parents(spec: &JobSpec, catalog: &Catalog) -> Option<Check>
 }
 
 /// Warns that a plain copy cannot replay changes, only because unlogged cascades enter the job.
-pub fn check_outside_cascades(spec: &JobSpec, catalog: &Catalog) -> Option<Check> {
+pub(crate) fn check_outside_cascades(spec: &JobSpec, catalog: &Catalog) -> Option<Check> {
     let Some(CdcAvailability::Unusable(failure)) = &catalog.log else {
         return None;
     };
@@ -197,7 +197,7 @@ fn cascaded_tables(spec: &JobSpec, tables: &[TableSchema], own: &ParentSet) -> O
 }
 
 /// Lists the keys among the source's current `tables` whose parents the running job does not know.
-pub fn omitted_keys(plan: &Plan, spec: &JobSpec, tables: &[TableSchema]) -> Vec<Item> {
+pub(crate) fn omitted_keys(plan: &Plan, spec: &JobSpec, tables: &[TableSchema]) -> Vec<Item> {
     let chosen = spec.choose(plan.source.engine, tables);
     let tables = Vec::from_iter(tables.iter().filter(|it| chosen.contains(&it.full_name())));
     let (parents, mut items) = (plan.key_parents(tables.iter().copied()), Vec::new());

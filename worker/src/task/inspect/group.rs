@@ -13,7 +13,7 @@ use crate::preflight::{self, blocking_error};
 use crate::runtime::work_unit_context::TaskContext;
 
 /// Fails if one of the member's checks does, and otherwise returns them.
-pub async fn require_checks(ctx: &TaskContext) -> Result<Vec<Check>> {
+pub(crate) async fn require_checks(ctx: &TaskContext) -> Result<Vec<Check>> {
     let (job, secrets) = (&ctx.job, &ctx.shared.secrets);
     let members = job.starting_members.iter().cloned();
     let members = Vec::from_iter(members.map(|(source, target)| JobSpec {
@@ -27,7 +27,10 @@ pub async fn require_checks(ctx: &TaskContext) -> Result<Vec<Check>> {
 }
 
 /// Records the target's other databases, so that a failback can recognize new ones.
-pub async fn record_unrelated_databases(ctx: &TaskContext, catalog: &mut Catalog) -> Result<()> {
+pub(crate) async fn record_unrelated_databases(
+    ctx: &TaskContext,
+    catalog: &mut Catalog,
+) -> Result<()> {
     let spec = &ctx.job.spec;
     if let Some(member) = &ctx.job.spec.group
         && let GroupKind::Server(selection) = &member.kind
@@ -42,7 +45,10 @@ pub async fn record_unrelated_databases(ctx: &TaskContext, catalog: &mut Catalog
 }
 
 /// Looks for new databases and diverged reference tables, in a cutover `step` or at completion.
-pub async fn check_again(ctx: &TaskContext, step: Option<&CutoverTask>) -> Result<Option<Check>> {
+pub(crate) async fn check_again(
+    ctx: &TaskContext,
+    step: Option<&CutoverTask>,
+) -> Result<Option<Check>> {
     let (spec, secrets) = (&ctx.job.spec, &ctx.shared.secrets);
     let active = step.map_or(Side::Source, |step| step.to.other());
     let applies = ctx
@@ -90,7 +96,7 @@ pub async fn check_again(ctx: &TaskContext, step: Option<&CutoverTask>) -> Resul
 }
 
 /// Fails if [`check_again`] does.
-pub async fn require_unchanged(ctx: &TaskContext, step: Option<&CutoverTask>) -> Result<()> {
+pub(crate) async fn require_unchanged(ctx: &TaskContext, step: Option<&CutoverTask>) -> Result<()> {
     let check = Box::pin(check_again(ctx, step)).await?;
     blocking_error(check.as_slice()).map_or(Ok(()), Err)
 }

@@ -17,7 +17,7 @@ use crate::runtime::work_unit_context::TaskContext;
 use crate::task::copy::large_objects;
 use crate::task::schema::extension_data;
 
-pub const LATE_CHECK: &str = "new-omissions";
+pub(crate) const LATE_CHECK: &str = "new-omissions";
 
 /// How often inspection must overlook a table again before the table counts as omitted. An
 /// application may create and drop the same table all the time.
@@ -25,7 +25,7 @@ const TABLE_CONFIRMATIONS: u32 = 8;
 
 /// Accounts for everything in the source's catalogs. `seen` and `left_out` are the result of
 /// [`Connector::inspect_source`].
-pub async fn take(
+pub(crate) async fn take(
     source: &dyn Connector,
     spec: &JobSpec,
     seen: &Inspection,
@@ -41,7 +41,7 @@ pub async fn take(
 
 /// Warns about what the source of a reverse replication holds and no job can migrate. The parent's
 /// inventory describes the other database, or this one before the first cutover.
-pub async fn check_active_side(ctx: &TaskContext) -> Result<Option<Check>> {
+pub(crate) async fn check_active_side(ctx: &TaskContext) -> Result<Option<Check>> {
     let (source, spec) = (ctx.source()?, &ctx.job.spec);
     let (seen, left_out) = source.inspect_source(spec).await?;
     let mut inventory = Box::pin(account(&*source, spec, &seen, left_out)).await?;
@@ -130,7 +130,7 @@ fn has_parent_job(spec: &JobSpec) -> bool {
 
 /// Inspects the source again. For a job that has replicated changes, also returns what it omits of
 /// the source's current contents.
-pub async fn inspect_again(ctx: &TaskContext) -> Result<(Inspection, Vec<Item>)> {
+pub(crate) async fn inspect_again(ctx: &TaskContext) -> Result<(Inspection, Vec<Item>)> {
     let (plan, spec, source) = (ctx.plan()?, &ctx.job.spec, ctx.source()?);
     let (mut seen, left_out) = source.inspect_source(spec).await?;
     let mut omitted = Vec::new();

@@ -12,7 +12,7 @@ use futures::stream::{self, StreamExt, TryStreamExt};
 
 /// Runs two futures concurrently. An error from `first` takes precedence and is returned without
 /// waiting for `other`.
-pub async fn try_join_prioritized<A, B>(
+pub(crate) async fn try_join_prioritized<A, B>(
     first: impl Future<Output = Result<A>> + Unpin,
     other: impl Future<Output = Result<B>> + Unpin,
 ) -> Result<(A, B)> {
@@ -61,7 +61,7 @@ async fn needs_own_snapshot(
     Ok(may_lack_key && spec.publication.is_some() && !source.signs().await?.upstream.is_empty())
 }
 
-pub async fn sample_tables(
+pub(crate) async fn sample_tables(
     source: &dyn Connector,
     mut tables: Vec<TableSchema>,
     spec: &JobSpec,

@@ -12,7 +12,7 @@ use crate::preflight::{self, direction, overwrite_after_cutover};
 use crate::runtime::work_unit_context::TaskContext;
 
 /// Fails unless the server at the source's address may be the source of a resync.
-pub async fn check_source(ctx: &TaskContext, origin: &SourceOrigin) -> Result<()> {
+pub(crate) async fn check_source(ctx: &TaskContext, origin: &SourceOrigin) -> Result<()> {
     let (spec, source) = (&ctx.job.spec, ctx.source()?);
     let Some(reason) = origin.refusal(source.followable()?.lineage(origin).await?) else {
         return Ok(());
@@ -30,7 +30,7 @@ pub async fn check_source(ctx: &TaskContext, origin: &SourceOrigin) -> Result<()
 }
 
 /// Checks a new job that would discard rows of the target, or that is the dry run of such a job.
-pub async fn check_new_job(ctx: &TaskContext, tables: &[TableSchema]) -> Result<()> {
+pub(crate) async fn check_new_job(ctx: &TaskContext, tables: &[TableSchema]) -> Result<()> {
     let (spec, preview) = (&ctx.job.spec, &ctx.job.spec.preview);
     if let Some(RewritePreview::Resync(origin)) = preview {
         if ctx.job.spec.overrides.trust_source {
@@ -62,7 +62,7 @@ pub async fn check_new_job(ctx: &TaskContext, tables: &[TableSchema]) -> Result<
 }
 
 /// Fails if another job has made the target active, which may have happened since this job began.
-pub async fn check_resync_target(ctx: &TaskContext) -> Result<()> {
+pub(crate) async fn check_resync_target(ctx: &TaskContext) -> Result<()> {
     let spec = &ctx.job.spec;
     // A shared table has rows of several jobs, and so has the write block of a server group.
     if !spec.loads_live_database() || spec.shares_tables() || spec.moves_server() {

@@ -12,7 +12,7 @@ use connector_base::shared::preflight::check_result_builders::format_name_list;
 /// Returns the job with its table names mapped to existing target tables. Adds a note if the job
 /// would create tables whose names differ from existing ones only in case, which is probably a
 /// mistake.
-pub fn map_to_existing_names(
+pub(crate) fn map_to_existing_names(
     spec: &JobSpec,
     tables: &[TableSchema],
     existing: &[TableSchema],
@@ -41,7 +41,10 @@ pub fn map_to_existing_names(
 
 /// Returns a failure if any of the tables is missing on the target. Used by jobs that skip the
 /// copy.
-pub fn missing_tables_failure(names: &[String], occupied: &[TargetTableState]) -> Option<Failure> {
+pub(crate) fn missing_tables_failure(
+    names: &[String],
+    occupied: &[TargetTableState],
+) -> Option<Failure> {
     let states = names.iter().zip(occupied);
     let absent: Vec<String> = states
         .filter(|(_, occupied)| **occupied == TargetTableState::Absent)
@@ -52,7 +55,7 @@ pub fn missing_tables_failure(names: &[String], occupied: &[TargetTableState]) -
 
 /// Returns the `existing` partitioned tables and hypertables into which the job loads tables of another
 /// kind, or `None` if there are none.
-pub fn newly_partitioned_tables(
+pub(crate) fn newly_partitioned_tables(
     spec: &JobSpec,
     tables: &[TableSchema],
     mut existing: Vec<TableSchema>,

@@ -8,7 +8,7 @@ use common::schema::Catalog;
 use common::spec::group::GroupMember;
 use common::spec::job::JobSpec;
 
-pub struct PlannedCatalog<'a> {
+pub(crate) struct PlannedCatalog<'a> {
     spec: &'a JobSpec,
     catalog: &'a mut Catalog,
     pub(crate) group: Option<GroupMember>,
@@ -16,7 +16,7 @@ pub struct PlannedCatalog<'a> {
 }
 
 impl<'a> PlannedCatalog<'a> {
-    pub fn new(spec: &'a JobSpec, catalog: &'a mut Catalog) -> Self {
+    pub(crate) fn new(spec: &'a JobSpec, catalog: &'a mut Catalog) -> Self {
         Self {
             spec,
             catalog,
@@ -25,25 +25,25 @@ impl<'a> PlannedCatalog<'a> {
         }
     }
 
-    pub fn in_group(self, group: Option<&GroupMember>) -> Self {
+    pub(crate) fn in_group(self, group: Option<&GroupMember>) -> Self {
         Self {
             group: group.cloned(),
             ..self
         }
     }
 
-    pub fn catalog(&self) -> &Catalog {
+    pub(crate) fn catalog(&self) -> &Catalog {
         self.catalog
     }
 
     /// Discards the plan.
-    pub fn catalog_mut(&mut self) -> &mut Catalog {
+    pub(crate) fn catalog_mut(&mut self) -> &mut Catalog {
         self.plan.take();
         self.catalog
     }
 
     /// Returns `None` if the planner refuses the job.
-    pub fn plan(&self) -> Option<Arc<Plan>> {
+    pub(crate) fn plan(&self) -> Option<Arc<Plan>> {
         let build = || {
             build_plan(self.catalog().clone(), self.spec, 0, 1)
                 .ok()

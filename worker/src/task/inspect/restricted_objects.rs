@@ -18,7 +18,7 @@ use crate::task::copy::large_objects;
 
 /// Returns the omissions among the source's `objects`, which it adapts for the plan. `existing` is
 /// needed for a comparison.
-pub async fn review(
+pub(super) async fn review(
     (source, target): (&dyn Connector, &dyn Connector),
     spec: &JobSpec,
     (tables, objects): (&[TableSchema], &mut Vec<SchemaObject>),

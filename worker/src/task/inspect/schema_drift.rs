@@ -18,7 +18,7 @@ use crate::runtime::work_unit_context::TaskContext;
 /// Replaces a permanent error with a specific one if the table was altered after planning, or if
 /// two partitions read the same unique value at different times. Both causes produce many different
 /// server errors. With CDC, only this table needs a sync or a reload.
-pub async fn explain_table_error(
+pub(crate) async fn explain_table_error(
     ctx: &TaskContext,
     plan: &TablePlan,
     error: Error,
@@ -97,7 +97,7 @@ fn syncs_after_duplicate(ctx: &TaskContext, table: &TablePlan) -> bool {
 
 /// Replaces a permanent error with a specific one if any planned table was altered. Used by
 /// snapshot steps that involve all tables.
-pub async fn explain_snapshot_error(ctx: &TaskContext, error: Error) -> Error {
+pub(crate) async fn explain_snapshot_error(ctx: &TaskContext, error: Error) -> Error {
     let (Ok(source), ErrorClass::Permanent) = (ctx.source(), error.class) else {
         return error;
     };
@@ -111,7 +111,7 @@ pub async fn explain_snapshot_error(ctx: &TaskContext, error: Error) -> Error {
 }
 
 /// Explains an error in reading a table in a new snapshot. A job with CDC can reload that table.
-pub async fn explain_reread_error(ctx: &TaskContext, table: TableNo, error: Error) -> Error {
+pub(crate) async fn explain_reread_error(ctx: &TaskContext, table: TableNo, error: Error) -> Error {
     let follows = ctx.plan().is_ok_and(|plan| plan.follow != FollowMode::Off);
     match ctx.table(table) {
         Ok(table) if follows => Box::pin(explain_table_error(ctx, &table, error, false)).await,
@@ -146,7 +146,11 @@ fn other_altered_tables(
 
 /// Removes the hidden row number from a source table unless its plan has one. A table that was added
 /// in place keeps the target's row numbers, unlike the other tables of its job.
-pub fn omit_unplanned_row_number(ctx: &TaskContext, planned: &TablePlan, now: &mut TableSchema) {
+pub(crate) fn omit_unplanned_row_number(
+    ctx: &TaskContext,
+    planned: &TablePlan,
+    now: &mut TableSchema,
+) {
     let is_hidden = |column: &Column| {
         ctx.plan()
             .is_ok_and(|plan| plan.source.engine.dialect().is_hidden(column))
@@ -161,7 +165,7 @@ fn by_name(tables: &[TableSchema]) -> BTreeMap<String, &TableSchema> {
 }
 
 /// Compares an inspected source table with its plan, by name and without planning it again.
-pub fn difference_from_plan(
+pub(crate) fn difference_from_plan(
     ctx: &TaskContext,
     planned: &TablePlan,
     now: &TableSchema,
@@ -185,7 +189,7 @@ pub fn difference_from_plan(
 /// Returns true if the job's tables and objects on the source have no differences from the
 /// planned ones. That saves the memory of a second plan. False is
 /// inconclusive, because planning may have omitted or rewritten a definition.
-pub fn is_as_planned(ctx: &TaskContext, seen: &Inspection) -> Result<bool> {
+pub(crate) fn is_as_planned(ctx: &TaskContext, seen: &Inspection) -> Result<bool> {
     let plan = ctx.plan()?;
     let chosen = ctx.job.spec.choose(plan.source.engine, &seen.tables);
     let tables = Vec::from_iter(
@@ -207,7 +211,7 @@ pub fn is_as_planned(ctx: &TaskContext, seen: &Inspection) -> Result<bool> {
 }
 
 /// Fails if a planned table was dropped, or has gained or lost a column.
-pub fn ensure_same_columns(ctx: &TaskContext, tables: &[TableSchema]) -> Result<()> {
+pub(crate) fn ensure_same_columns(ctx: &TaskContext, tables: &[TableSchema]) -> Result<()> {
     let (plan, present) = (ctx.plan()?, by_name(tables));
     for planned in plan.tables.iter().map(|table| &table.source) {
         let is_altered = present.get(&planned.full_name()).is_none_or(|now| {
@@ -227,7 +231,7 @@ pub fn ensure_same_columns(ctx: &TaskContext, tables: &[TableSchema]) -> Result<
 }
 
 /// Fails if the type or character set of a source column differs incompatibly from the plan.
-pub fn ensure_same_types(ctx: &TaskContext, tables: &[TableSchema]) -> Result<()> {
+pub(crate) fn ensure_same_types(ctx: &TaskContext, tables: &[TableSchema]) -> Result<()> {
     let plan = ctx.plan()?;
     let Some((_, what)) = find_type_change(plan.source.engine, &plan.tables, tables) else {
         return Ok(());
@@ -239,7 +243,7 @@ pub fn ensure_same_types(ctx: &TaskContext, tables: &[TableSchema]) -> Result<()
 
 /// Fails if a column type of a replicated table differs from the plan. Runs in the final
 /// verification of a CDC job, because the change log may omit type changes.
-pub fn ensure_replicated_types(
+pub(crate) fn ensure_replicated_types(
     ctx: &TaskContext,
     tables: &[TableSchema],
     unreplicated: &UnreplicatedTables,

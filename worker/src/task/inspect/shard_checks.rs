@@ -32,7 +32,7 @@ const SKEW_WARNING: f64 = 1.5;
 type ShardKeys<'a> = BTreeMap<TableNo, &'a Column>;
 
 /// Runs the checks of a new member of a split, or of a merge of shards.
-pub async fn check(
+pub(crate) async fn check(
     source: &dyn Connector,
     spec: &JobSpec,
     planned: &PlannedCatalog<'_>,
@@ -288,7 +288,11 @@ async fn check_placement(
 }
 
 /// Estimates each shard's share of the rows from a sample of the largest tables.
-pub async fn check_skew(source: &dyn Connector, spec: &JobSpec, plan: &Plan) -> Option<Check> {
+pub(crate) async fn check_skew(
+    source: &dyn Connector,
+    spec: &JobSpec,
+    plan: &Plan,
+) -> Option<Check> {
     const NAME: &str = "shard-skew";
     let member = plan
         .strategy

@@ -43,7 +43,7 @@ use crate::task::schema::{extension_data, named_sequences};
 use crate::task::verify::repair::cdc_route;
 use connector_archive::incremental::parent_validation;
 
-pub async fn run(ctx: &TaskContext, slots: u32) -> Result<TaskResult> {
+pub(crate) async fn run(ctx: &TaskContext, slots: u32) -> Result<TaskResult> {
     ctx.shared.policy.check_job(&ctx.job.spec)?;
     let (source, target) = (ctx.source()?, ctx.target()?);
     let spec = &ctx.job.spec;
@@ -174,7 +174,7 @@ struct SampledSource {
 }
 
 /// The result of inspecting both databases, before keys are sampled.
-pub struct InspectedPair {
+pub(crate) struct InspectedPair {
     at_source: Inspection,
     target: EndpointFacts,
     tables: Vec<TableSchema>,
@@ -192,7 +192,7 @@ pub struct InspectedPair {
 }
 
 /// Inspects source and target concurrently and selects the job's tables.
-pub async fn inspect_both(
+pub(crate) async fn inspect_both(
     source: &dyn Connector,
     target: &dyn Connector,
     spec: &JobSpec,
@@ -202,10 +202,10 @@ pub async fn inspect_both(
 }
 
 /// The source's inspection with the items that it has left out, and the target's inspection.
-pub type Inspections = ((Inspection, Vec<Item>), Inspection);
+pub(crate) type Inspections = ((Inspection, Vec<Item>), Inspection);
 
 /// Like [`inspect_both`], for databases whose catalogs were already read.
-pub async fn pair_inspections(
+pub(crate) async fn pair_inspections(
     source: &dyn Connector,
     target: &dyn Connector,
     spec: &JobSpec,
@@ -405,7 +405,7 @@ fn combine_errors(mut first: Error, second: Error) -> Error {
 impl InspectedPair {
     /// Runs the preflight checks for these databases and tables. A read-only job checks only for
     /// objects that the accounts cannot see.
-    pub async fn run_checks(
+    pub(crate) async fn run_checks(
         &self,
         source: &dyn Connector,
         target: &dyn Connector,
@@ -448,14 +448,14 @@ impl InspectedPair {
     }
 
     /// Runs the preflight checks that scan source rows. See [`Connector::check_rows`].
-    pub async fn check_rows(&self, source: &dyn Connector) -> Vec<Check> {
+    pub(crate) async fn check_rows(&self, source: &dyn Connector) -> Vec<Check> {
         let to = self.target.engine;
         preflight::lock_waits::check_rows(source, &self.tables, to).await
     }
 
     /// Samples the keys of the selected tables and returns the catalog from which the plan is
     /// built.
-    pub async fn build_catalog(
+    pub(crate) async fn build_catalog(
         self,
         source: &dyn Connector,
         spec: &JobSpec,

@@ -13,7 +13,7 @@ use connector_base::shared::preflight::check_result_builders::format_name_list;
 use connector_base::{Error, Result};
 
 /// Returns a note for each exclude pattern that matches no table or object.
-pub fn unmatched_exclude_notes(
+pub(crate) fn unmatched_exclude_notes(
     spec: &JobSpec,
     tables: &[TableSchema],
     (objects, items): (&[SchemaObject], &[Item]),
@@ -39,7 +39,7 @@ pub fn unmatched_exclude_notes(
 /// Returns the source tables that the job selects. Fails if an include pattern matches nothing or
 /// there is nothing to copy. `migrated` is the number of other objects to migrate, since a database
 /// may contain only views or routines.
-pub fn select_tables(
+pub(crate) fn select_tables(
     spec: &JobSpec,
     engine: Engine,
     tables: Vec<TableSchema>,
@@ -85,7 +85,7 @@ pub fn select_tables(
 
 /// Returns the source tables that the job selects, and allows patterns that match nothing, since
 /// their tables may have been dropped.
-pub fn filter_selected(
+pub(crate) fn filter_selected(
     spec: &JobSpec,
     engine: Engine,
     mut tables: Vec<TableSchema>,
@@ -97,7 +97,7 @@ pub fn filter_selected(
 
 /// Fails if a selected partition or child table has a parent that is neither selected nor on the
 /// target. `all` lists the source's tables and `existing` the target's.
-pub fn ensure_parents_exist(
+pub(crate) fn ensure_parents_exist(
     spec: &JobSpec,
     from: Engine,
     to: Engine,
@@ -149,7 +149,11 @@ pub fn ensure_parents_exist(
 
 /// Returns the names of all tables of the job to which a reload belongs. Empty if the job is not a
 /// reload.
-pub fn parent_job_tables(spec: &JobSpec, engine: Engine, tables: &[TableSchema]) -> Vec<TableRef> {
+pub(crate) fn parent_job_tables(
+    spec: &JobSpec,
+    engine: Engine,
+    tables: &[TableSchema],
+) -> Vec<TableRef> {
     let Some(reload) = &spec.reload else {
         return Vec::new();
     };

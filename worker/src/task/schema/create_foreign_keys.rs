@@ -19,11 +19,11 @@ use crate::runtime::work_unit_context::TaskContext;
 use crate::stored_tables::TargetTables;
 use crate::task::verify::schema_check;
 
-pub const CONSTRAINT_COMMENT: &str = "comment on constraint";
+pub(crate) const CONSTRAINT_COMMENT: &str = "comment on constraint";
 const NOT_VALID: &str = " NOT VALID";
 
 /// Runs a foreign key task or a batch of them, and returns the result for each table.
-pub async fn run(ctx: &TaskContext, kind: &TaskKind) -> Result<Vec<TaskResult>> {
+pub(crate) async fn run(ctx: &TaskContext, kind: &TaskKind) -> Result<Vec<TaskResult>> {
     let mut tables = table_ddl::member_tables(ctx, kind)?;
     if ctx.job.spec.adopt {
         Box::pin(omit_adopted_keys(ctx, &mut tables)).await?;
@@ -43,7 +43,7 @@ pub async fn run(ctx: &TaskContext, kind: &TaskKind) -> Result<Vec<TaskResult>> 
 }
 
 /// Applies `operation` to the keys that wait for the cutover, except those from or to `dropped` tables.
-pub async fn alter_cutover_keys(
+pub(crate) async fn alter_cutover_keys(
     ctx: &TaskContext,
     plan: &Plan,
     operation: KeyOperation,
@@ -73,7 +73,7 @@ pub async fn alter_cutover_keys(
 /// Validates the keys that reloads have left NOT VALID on the target of an ending job. The planned keys
 /// of a job that `completes` have had their own tasks, unless it adopted them from an earlier job or
 /// the source has validated them since.
-pub async fn validate_reloaded_keys(
+pub(crate) async fn validate_reloaded_keys(
     ctx: &TaskContext,
     plan: &Plan,
     completes: bool,
@@ -126,7 +126,7 @@ fn is_not_valid(key: &ForeignKey) -> bool {
 }
 
 /// Returns whether a key is planned as NOT VALID on the target.
-pub fn has_unvalidated_keys(plan: &Plan) -> bool {
+pub(crate) fn has_unvalidated_keys(plan: &Plan) -> bool {
     let mut keys = plan.tables.iter().flat_map(|it| &it.target.foreign_keys);
     keys.any(is_not_valid)
 }
@@ -150,7 +150,7 @@ async fn valid_source_keys(ctx: &TaskContext, plan: &Plan) -> BTreeSet<(String, 
 }
 
 /// Comments on the postponed keys, which a cutover creates after the other objects.
-pub async fn comment_on_postponed_keys(ctx: &TaskContext) -> Result<()> {
+pub(crate) async fn comment_on_postponed_keys(ctx: &TaskContext) -> Result<()> {
     let plan = ctx.plan()?;
     let tables = plan.tables_with_postponed_keys();
     let keys = tables
@@ -181,7 +181,7 @@ pub async fn comment_on_postponed_keys(ctx: &TaskContext) -> Result<()> {
 
 /// Drops the keys that would act on replicated changes, which a reload, a failed completion or a
 /// cutover that was rolled back may have created.
-pub async fn drop_acting_keys(ctx: &TaskContext) -> Result<()> {
+pub(crate) async fn drop_acting_keys(ctx: &TaskContext) -> Result<()> {
     if !ctx.plan()?.fires_triggers() {
         return Ok(());
     }

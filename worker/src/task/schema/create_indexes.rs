@@ -19,7 +19,7 @@ use crate::runtime::work_unit_context::TaskContext;
 use crate::task::inspect::schema_drift;
 
 /// Runs a primary key, index or `ANALYZE` task, or a batch of them.
-pub async fn run(ctx: &TaskContext, kind: &TaskKind) -> Result<()> {
+pub(crate) async fn run(ctx: &TaskContext, kind: &TaskKind) -> Result<()> {
     let plan = ctx.plan()?;
     let (mut tables, mut objects) = (table_ddl::member_tables(ctx, kind)?, Vec::new());
     for (member, table) in kind.members().iter().zip(&mut tables) {

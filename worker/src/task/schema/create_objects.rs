@@ -25,7 +25,7 @@ use crate::runtime::work_unit_context::TaskContext;
 use crate::task::verify::repair::missing_keys;
 use crate::task::verify::schema_check;
 
-pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
+pub(crate) async fn run(ctx: &TaskContext) -> Result<TaskResult> {
     if ctx.job.spec.repairs_schema {
         return Box::pin(missing_keys::create(ctx)).await;
     }
@@ -122,7 +122,7 @@ async fn refresh_sequence_values(ctx: &TaskContext, objects: &mut [SchemaObject]
 
 /// Starts the scheduled jobs of a completed job, so that they cannot disturb its verification. After a
 /// cutover, they already run on the active side.
-pub async fn start_scheduled_jobs(ctx: &TaskContext) -> Result<()> {
+pub(crate) async fn start_scheduled_jobs(ctx: &TaskContext) -> Result<()> {
     if !ctx.job.spec.loads_live_database() {
         return Ok(());
     }
@@ -148,7 +148,7 @@ fn may_have_scheduled_jobs(plan: &Plan) -> bool {
 }
 
 /// Returns a warning if opening a side has left jobs paused. An error would keep the clients waiting.
-pub async fn confirm_scheduled_jobs(plan: &Plan, side: &dyn Connector) -> TaskResult {
+pub(crate) async fn confirm_scheduled_jobs(plan: &Plan, side: &dyn Connector) -> TaskResult {
     if may_have_scheduled_jobs(plan)
         && let Err(Error { failure, .. }) = side.start_scheduled_jobs(&plan.objects).await
     {
@@ -161,7 +161,7 @@ pub async fn confirm_scheduled_jobs(plan: &Plan, side: &dyn Connector) -> TaskRe
 
 /// Drops the target objects, such as triggers and scheduled events, that would modify data while
 /// changes are being applied.
-pub async fn drop_active_objects(ctx: &TaskContext) -> Result<TaskResult> {
+pub(crate) async fn drop_active_objects(ctx: &TaskContext) -> Result<TaskResult> {
     let plan = ctx.plan()?;
     // No existing object has this kind, so the statements are always executed.
     let removal = |object: &SchemaObject| SchemaObject {

@@ -17,7 +17,7 @@ use crate::preflight::{self, overwrite_after_cutover, row_ownership};
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
 
-pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
+pub(crate) async fn run(ctx: &TaskContext) -> Result<TaskResult> {
     if ctx.job.spec.is_destructive() {
         Box::pin(check_before_destroying(ctx)).await?;
     }

@@ -22,7 +22,7 @@ const FAILBACK_DELAY_MAX_MS: u64 = 30_000;
 
 /// Updates the target of a job that completes without a cutover, and returns what remains outdated.
 /// `altered` is the current plan if CDC has changed it.
-pub async fn update_at_completion(
+pub(crate) async fn update_at_completion(
     ctx: &TaskContext,
     altered: Option<Arc<Plan>>,
 ) -> Result<Vec<Item>> {
@@ -60,7 +60,10 @@ pub async fn update_at_completion(
 }
 
 /// Refreshes the views of a cutover's new side while applications still use the old one.
-pub async fn refresh_before_switch(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Item>> {
+pub(crate) async fn refresh_before_switch(
+    ctx: &TaskContext,
+    step: &CutoverTask,
+) -> Result<Vec<Item>> {
     let plan = ctx.plan()?;
     let mut request = view_refresh(ctx, step.to, &plan.tables);
     request.budget_ms = match step.to {
@@ -75,7 +78,7 @@ pub async fn refresh_before_switch(ctx: &TaskContext, step: &CutoverTask) -> Res
 
 /// Refreshes the active side's views of the tables that were synced while writes were stopped.
 /// Completion repeats this, because it cancels the task that follows a switch.
-pub async fn refresh_after_switch(
+pub(crate) async fn refresh_after_switch(
     ctx: &TaskContext,
     step: &CutoverTask,
     side: Side,

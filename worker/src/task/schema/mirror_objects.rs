@@ -21,7 +21,7 @@ use crate::runtime::work_unit_context::TaskContext;
 use crate::task::verify::schema_check;
 
 /// Gives the new side of a cutover the planned objects, and refreshes its materialized views.
-pub async fn sync_for_cutover(ctx: &TaskContext) -> Result<()> {
+pub(crate) async fn sync_for_cutover(ctx: &TaskContext) -> Result<()> {
     let mut wanted = ctx.plan()?.objects.clone();
     wanted.retain(|object| !is_alteration(object));
     let checkpoint = schema_check::load_checkpoint(ctx).await?;
@@ -51,7 +51,7 @@ pub async fn sync_for_cutover(ctx: &TaskContext) -> Result<()> {
 }
 
 /// Returns the views that a reload may drop, or `None` if the job does not mirror the schema.
-pub async fn mirrored_views(ctx: &TaskContext) -> Result<Option<Arc<[String]>>> {
+pub(crate) async fn mirrored_views(ctx: &TaskContext) -> Result<Option<Arc<[String]>>> {
     if !ctx.job.spec.mirrors_schema() {
         return Ok(None);
     }
@@ -70,7 +70,7 @@ pub async fn mirrored_views(ctx: &TaskContext) -> Result<Option<Arc<[String]>>> 
 
 /// In a mirroring job, restores the objects of reloaded or altered tables, except those that would
 /// act on replicated changes.
-pub async fn sync_after_reload(ctx: &TaskContext) -> Result<()> {
+pub(crate) async fn sync_after_reload(ctx: &TaskContext) -> Result<()> {
     if !ctx.job.spec.mirrors_schema() {
         return Ok(());
     }

@@ -72,7 +72,7 @@ async fn find_advances<'a>(
 }
 
 /// Advances the sequences of `side`, whose tables `plan` describes.
-pub async fn advance(ctx: &TaskContext, plan: &Plan, side: Side) -> Result<()> {
+pub(crate) async fn advance(ctx: &TaskContext, plan: &Plan, side: Side) -> Result<()> {
     if !has_named_sequences(plan, &ctx.job.spec) {
         return Ok(());
     }
@@ -95,7 +95,7 @@ pub async fn advance(ctx: &TaskContext, plan: &Plan, side: Side) -> Result<()> {
 }
 
 /// Checks that the job's ties can be honored on `side`, and that sequences can follow their namesakes.
-pub async fn check_ties(
+pub(crate) async fn check_ties(
     databases: Databases<'_>,
     plan: &Plan,
     spec: &JobSpec,
@@ -180,7 +180,7 @@ pub async fn idle_sequences(spec: &JobSpec, secrets: &Secrets) -> Result<Vec<Str
 }
 
 /// Returns a note for each of the [`idle_sequences`].
-pub async fn idle_notes(databases: Databases<'_>, spec: &JobSpec) -> Result<Vec<String>> {
+pub(crate) async fn idle_notes(databases: Databases<'_>, spec: &JobSpec) -> Result<Vec<String>> {
     let note = |name| {
         format!(
             "target sequence {name}: not advanced, because no column is known to hold its values; {ADVICE}"

@@ -18,16 +18,16 @@ use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
 
 /// The start of the report on an object that the target already had.
-pub const KEPT: &str = "the target's own definition is kept";
+pub(crate) const KEPT: &str = "the target's own definition is kept";
 
-pub async fn open_editor(ctx: &TaskContext) -> Result<Box<dyn ObjectEditor>> {
+pub(crate) async fn open_editor(ctx: &TaskContext) -> Result<Box<dyn ObjectEditor>> {
     let mut work = ctx.ddl_request(TaskKind::Objects, Vec::new(), Vec::new())?;
     work.spec = work.spec.reading(&ctx.plan()?.source);
     ctx.target()?.writable()?.object_editor(work).await
 }
 
 /// Describes a server's error in one line that starts with `context`.
-pub fn describe_error(context: &str, error: Error) -> String {
+pub(crate) fn describe_error(context: &str, error: Error) -> String {
     let rejected = RejectedDefinition::new(String::new(), context, error);
     match rejected.fixes.first() {
         Some(fix) => format!("{}; remedy: {fix}", rejected.what),
@@ -35,7 +35,7 @@ pub fn describe_error(context: &str, error: Error) -> String {
     }
 }
 
-pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
+pub(crate) async fn run(ctx: &TaskContext) -> Result<TaskResult> {
     let porting = objects::port_objects(ctx.plan()?, &ctx.job.spec);
     let editor = &mut *open_editor(ctx).await?;
     let mut statuses: Vec<ObjectStatus> = Vec::new();
@@ -135,7 +135,7 @@ fn created_status(ctx: &TaskContext, step: &PortStep<'_>) -> Result<ObjectStatus
 
 /// Drops the translated views and triggers of tables that are about to be altered or reloaded, and
 /// whose columns they may not fit. The job creates them again at its end or cutover.
-pub async fn drop_dependents(
+pub(crate) async fn drop_dependents(
     ctx: &TaskContext,
     current: &[TablePlan],
     tables: &[&TablePlan],

@@ -16,7 +16,7 @@ use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::row_scope;
 
-pub async fn run(ctx: &TaskContext, table: TableNo) -> Result<TaskResult> {
+pub(crate) async fn run(ctx: &TaskContext, table: TableNo) -> Result<TaskResult> {
     let plan = ctx.plan()?.tables.get(table.0 as usize);
     let missing = || {
         Error::permanent(
@@ -56,7 +56,7 @@ pub async fn run(ctx: &TaskContext, table: TableNo) -> Result<TaskResult> {
 
 /// Drops the foreign keys from and to the old copies of dropped and renamed tables, which would
 /// reject writes that the source accepts.
-pub async fn unlink_old_copies(
+pub(crate) async fn unlink_old_copies(
     ctx: &TaskContext,
     tables: &[TablePlan],
     unreplicated: &UnreplicatedTables,

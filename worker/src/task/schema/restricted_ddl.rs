@@ -17,7 +17,7 @@ use connector_base::{DdlRequest, Inspection, Result, Role};
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
 
-pub async fn run(
+pub(super) async fn run(
     ctx: &TaskContext,
     kind: TaskKind,
     tables: Vec<TablePlan>,
@@ -63,7 +63,7 @@ async fn add_secrets(ctx: &TaskContext, objects: &mut [SchemaObject]) -> Result<
 
 /// Creates tables after the copy. The target refuses a create task as stale by then, because it can
 /// drop or empty tables. A batch in append mode cannot, and is fenced like any other DDL.
-pub async fn create_missing_tables(
+pub(crate) async fn create_missing_tables(
     ctx: &TaskContext,
     tables: Vec<TablePlan>,
     objects: Vec<SchemaObject>,
@@ -99,7 +99,7 @@ async fn define(ctx: &TaskContext, mut work: DdlRequest) -> Result<TaskResult> {
 
 /// Returns the objects that lift the planned row-level security as far as the source has since lifted
 /// it. The copy of a table that the source has dropped stays protected.
-pub async fn disabled_row_security(ctx: &TaskContext) -> Result<Vec<SchemaObject>> {
+pub(crate) async fn disabled_row_security(ctx: &TaskContext) -> Result<Vec<SchemaObject>> {
     let (plan, spec) = (ctx.plan()?, &ctx.job.spec);
     let mut removals = row_security_removals(former_objects(plan), &plan.objects);
     if removals.is_empty() || !spec.lifts_row_security() {

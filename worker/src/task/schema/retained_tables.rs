@@ -27,7 +27,7 @@ async fn read(
     }
 }
 
-pub async fn record(
+pub(crate) async fn record(
     database: &dyn Connector,
     table: &TableSchema,
 ) -> Result<Option<RetainedTable>> {
@@ -36,7 +36,7 @@ pub async fn record(
 
 /// Returns the names of the `tables` that differ from their `recorded` state. It misses changed rows in a
 /// table that had and has more than `rows_max`.
-pub async fn compare(
+pub(crate) async fn compare(
     database: &dyn Connector,
     recorded: &[RetainedTable],
     tables: &[TableSchema],
@@ -62,7 +62,7 @@ pub async fn compare(
 
 /// Returns the names of the job's retained tables that have changed, among the source's `tables`. Unless
 /// it `reads_all`, it misses changed rows in a table that was and is large.
-pub async fn find_changed(
+pub(crate) async fn find_changed(
     ctx: &TaskContext,
     tables: &[TableSchema],
     reads_all: bool,

@@ -138,7 +138,7 @@ async fn update_privileges(
 /// Returns the last known owners of the tables that the source has dropped, and that its `current`
 /// rules therefore omit. The target keeps these tables. They get no privileges, because the source
 /// may have restricted them, and added rows, after the last poll.
-pub async fn dropped_table_rules(
+pub(crate) async fn dropped_table_rules(
     ctx: &TaskContext,
     current: &[AccessRule],
 ) -> Result<Vec<AccessRule>> {
@@ -159,7 +159,7 @@ pub async fn dropped_table_rules(
 }
 
 /// Records the privileges and row-level security of the objects that the job has just created.
-pub async fn record_initial(ctx: &TaskContext) -> Result<()> {
+pub(crate) async fn record_initial(ctx: &TaskContext) -> Result<()> {
     let mut initial = SavedAccess::default();
     if replicates_restrictions(ctx)? {
         let plan = ctx.plan()?;
@@ -178,7 +178,10 @@ pub async fn record_initial(ctx: &TaskContext) -> Result<()> {
 
 /// Records the row-level security with which a reload has just created the `added` tables. The source
 /// may disable it before the next poll.
-pub async fn record_added_tables(ctx: &TaskContext, added: &[(TableNo, &TablePlan)]) -> Result<()> {
+pub(crate) async fn record_added_tables(
+    ctx: &TaskContext,
+    added: &[(TableNo, &TablePlan)],
+) -> Result<()> {
     if added.is_empty() || !replicates_restrictions(ctx)? {
         return Ok(());
     }
@@ -202,7 +205,7 @@ pub async fn record_added_tables(ctx: &TaskContext, added: &[(TableNo, &TablePla
 }
 
 /// Repeats the revocations and the new row-level security of the `source` on the target.
-pub async fn replicate_restrictions(
+pub(crate) async fn replicate_restrictions(
     ctx: &TaskContext,
     checkpoint: &Checkpoint,
     source: &Inspection,
@@ -264,7 +267,7 @@ fn keeps_grants(ctx: &TaskContext) -> Result<bool> {
 
 /// Saves the owners and privileges of the inactive side before objects are dropped. Those that an
 /// interrupted attempt has saved take precedence.
-pub async fn save_grants(ctx: &TaskContext) -> Result<()> {
+pub(crate) async fn save_grants(ctx: &TaskContext) -> Result<()> {
     if !keeps_grants(ctx)? {
         return Ok(());
     }
@@ -276,7 +279,7 @@ pub async fn save_grants(ctx: &TaskContext) -> Result<()> {
 }
 
 /// Returns the objects that mirroring has created since the last switch.
-pub async fn created_objects(ctx: &TaskContext) -> Result<Vec<SchemaObject>> {
+pub(crate) async fn created_objects(ctx: &TaskContext) -> Result<Vec<SchemaObject>> {
     if !keeps_grants(ctx)? {
         return Ok(Vec::new());
     }
@@ -284,7 +287,10 @@ pub async fn created_objects(ctx: &TaskContext) -> Result<Vec<SchemaObject>> {
 }
 
 /// Records the old and new target names of tables that are about to be renamed.
-pub async fn record_renames(ctx: &TaskContext, renames: Vec<(TableNo, [String; 2])>) -> Result<()> {
+pub(crate) async fn record_renames(
+    ctx: &TaskContext,
+    renames: Vec<(TableNo, [String; 2])>,
+) -> Result<()> {
     if renames.is_empty() || !keeps_grants(ctx)? {
         return Ok(());
     }
@@ -297,7 +303,7 @@ pub async fn record_renames(ctx: &TaskContext, renames: Vec<(TableNo, [String; 2
 
 /// Adds the `wanted` objects that are not `existing` to [`created_objects`], and the job's objects
 /// that were renamed with their tables. Returns that list.
-pub async fn record_created(
+pub(crate) async fn record_created(
     ctx: &TaskContext,
     wanted: &[SchemaObject],
     existing: &[SchemaObject],
@@ -318,7 +324,7 @@ pub async fn record_created(
 
 /// Restores what [`save_grants`] has saved. The rules of `wanted` objects that are still missing
 /// stay saved.
-pub async fn restore_grants(ctx: &TaskContext, wanted: &[SchemaObject]) -> Result<()> {
+pub(crate) async fn restore_grants(ctx: &TaskContext, wanted: &[SchemaObject]) -> Result<()> {
     if !keeps_grants(ctx)? {
         return Ok(());
     }

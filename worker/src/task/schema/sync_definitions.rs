@@ -36,7 +36,10 @@ type ComparedTable = (TableNo, Vec<SchemaDifference>);
 
 /// Creates what the rows need: enum values, tables and primary keys. Returns the tables that must be
 /// reloaded, because their target definitions cannot hold the rows.
-pub async fn prepare(ctx: &TaskContext, tables: &BTreeSet<TableNo>) -> Result<BTreeSet<TableNo>> {
+pub(crate) async fn prepare(
+    ctx: &TaskContext,
+    tables: &BTreeSet<TableNo>,
+) -> Result<BTreeSet<TableNo>> {
     let (plan, spec) = (ctx.plan()?, &ctx.job.spec);
     if !is_enabled(ctx) {
         return Ok(BTreeSet::new());
@@ -77,7 +80,7 @@ pub async fn prepare(ctx: &TaskContext, tables: &BTreeSet<TableNo>) -> Result<BT
 
 /// Creates the row-level security, indexes and constraints that the target lacks. The tables must be
 /// consistent.
-pub async fn finish(ctx: &TaskContext, tables: &BTreeSet<TableNo>) -> Result<()> {
+pub(crate) async fn finish(ctx: &TaskContext, tables: &BTreeSet<TableNo>) -> Result<()> {
     let tables = whole_tables(ctx, tables);
     if !is_enabled(ctx) || tables.is_empty() {
         return Ok(());
@@ -107,7 +110,7 @@ pub async fn finish(ctx: &TaskContext, tables: &BTreeSet<TableNo>) -> Result<()>
 
 /// With `--drift apply`, turns a part's error into a schema change if the source has redefined or
 /// renamed the table since the sync began. Its rows may no longer fit the target.
-pub async fn explain_part_error(ctx: &TaskContext, no: TableNo, error: Error) -> Error {
+pub(crate) async fn explain_part_error(ctx: &TaskContext, no: TableNo, error: Error) -> Error {
     let (spec, sync) = (&ctx.job.spec, &ctx.job.sync);
     let applies = error.class == ErrorClass::Permanent
         && spec.drift == DriftMode::Apply
@@ -169,7 +172,7 @@ fn whole_tables(ctx: &TaskContext, tables: &BTreeSet<TableNo>) -> Vec<TableNo> {
 
 /// Compares the target's definitions with the plan. Omits tables that the user has partitioned, whose
 /// keys must differ.
-pub async fn compare_with_target(
+pub(crate) async fn compare_with_target(
     ctx: &TaskContext,
     tables: &[TableNo],
 ) -> Result<Vec<ComparedTable>> {
@@ -486,7 +489,7 @@ fn key_names(table: &TableSchema) -> BTreeSet<String> {
 }
 
 /// Creates those of the tables' indexes and foreign keys whose names the target lacks.
-pub async fn create_keys(ctx: &TaskContext, mut tables: Vec<TablePlan>) -> Result<()> {
+pub(crate) async fn create_keys(ctx: &TaskContext, mut tables: Vec<TablePlan>) -> Result<()> {
     let (plan, table) = (ctx.plan()?, TableNo(0));
     for (at, batch) in tables.chunks(BATCH_TABLES_MAX).enumerate() {
         let mut request = batch.to_vec();

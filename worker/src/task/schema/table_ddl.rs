@@ -11,13 +11,13 @@ use super::restricted_ddl;
 use crate::runtime::work_unit_context::TaskContext;
 
 /// Returns the plan of each member's table.
-pub fn member_tables(ctx: &TaskContext, kind: &TaskKind) -> Result<Vec<TablePlan>> {
+pub(crate) fn member_tables(ctx: &TaskContext, kind: &TaskKind) -> Result<Vec<TablePlan>> {
     let tables = kind.members().iter().filter_map(TaskKind::table);
     tables.map(|table| ctx.table(table)).collect()
 }
 
 /// Runs a DDL task on the target. `tables` starts with the members' tables, in order.
-pub async fn run(
+pub(super) async fn run(
     ctx: &TaskContext,
     kind: &TaskKind,
     tables: Vec<TablePlan>,

@@ -10,7 +10,7 @@ use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
 
 /// Completes the create or index task `kind` for its tables, if they are staging tables.
-pub async fn keep(ctx: &TaskContext, kind: &TaskKind, tables: &[TablePlan]) -> Result<()> {
+pub(super) async fn keep(ctx: &TaskContext, kind: &TaskKind, tables: &[TablePlan]) -> Result<()> {
     let Some(reload) = ctx.job.spec.staging() else {
         return Ok(());
     };

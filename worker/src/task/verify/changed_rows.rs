@@ -33,7 +33,7 @@ pub(super) struct ChangedRows {
 }
 
 /// Returns the horizon for a read-back that is about to start, unless it is known to be useless.
-pub async fn target_horizon(
+pub(crate) async fn target_horizon(
     ctx: &TaskContext,
     no: TableNo,
     source_horizon: &WriteCounters,

@@ -37,7 +37,7 @@ use crate::task::inspect::schema_drift;
 /// Maximum number of differing rows that are reported in detail.
 const LISTED_MAX: usize = 5;
 
-pub async fn run(
+pub(crate) async fn run(
     ctx: &TaskContext,
     no: TableNo,
     at: StartPosition,

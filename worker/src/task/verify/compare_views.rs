@@ -31,7 +31,11 @@ enum Verdict {
 }
 
 /// Compares the views that are in one of `states`, for at most `limit_ms`.
-pub async fn run(ctx: &TaskContext, states: &[PortState], limit_ms: u64) -> Result<TaskResult> {
+pub(crate) async fn run(
+    ctx: &TaskContext,
+    states: &[PortState],
+    limit_ms: u64,
+) -> Result<TaskResult> {
     let end = Instant::now() + Duration::from_millis(limit_ms);
     let plan = ctx.plan()?;
     let porting = objects::port_objects(plan, &ctx.job.spec);

@@ -16,7 +16,7 @@ use super::range_comparison::FirstPass;
 use super::range_hashing::RangeReader;
 use super::row_samples::RowSamples;
 
-pub async fn compare(copied: &RangeReader<'_>) -> Result<CompareResult> {
+pub(super) async fn compare(copied: &RangeReader<'_>) -> Result<CompareResult> {
     let mut compared = CompareResult::default();
     let Some(range) = copied.with_generated_values(true) else {
         return Ok(compared);
@@ -45,7 +45,7 @@ pub async fn compare(copied: &RangeReader<'_>) -> Result<CompareResult> {
 }
 
 /// Returns whether a row differs, but only in columns that the target computes.
-pub fn explains(copied: &RangeReader<'_>, row: &RowDifference) -> bool {
+pub(super) fn explains(copied: &RangeReader<'_>, row: &RowDifference) -> bool {
     let is_copied = |name: &str| {
         copied
             .table
@@ -56,7 +56,7 @@ pub fn explains(copied: &RangeReader<'_>, row: &RowDifference) -> bool {
     !row.columns.is_empty() && !row.columns.iter().any(|it| is_copied(&it.column))
 }
 
-pub fn difference_error(copied: &RangeReader<'_>, listed: &[RowDifference]) -> Error {
+pub(crate) fn difference_error(copied: &RangeReader<'_>, listed: &[RowDifference]) -> Error {
     let (table, key) = (copied.table.source.full_name(), copied.table.change_key());
     let mut what = format!("table {table}: the target computes other generated values");
     let mut flags = String::new();

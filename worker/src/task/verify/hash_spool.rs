@@ -10,7 +10,7 @@ use common::base::limits::PAIRED_ROWS_MAX;
 use connector_base::{Error, Result};
 
 /// A key hash and two values.
-pub type Record = [u128; 3];
+pub(super) type Record = [u128; 3];
 
 /// Number of records that are written and read at once. A shorter spool creates no file.
 const BLOCK_RECORDS: usize = 16 << 10;
@@ -25,7 +25,7 @@ const FILTER_WORDS_MAX: u64 = 1 << 20;
 /// The file consists of full blocks. Each starts with the number of words stored per record; the
 /// omitted words repeat the last stored one, as they do for most row hashes.
 #[derive(Default)]
-pub struct HashSpool {
+pub(super) struct HashSpool {
     file: Option<File>,
     file_bytes: u64,
     tail: Vec<Record>,
@@ -37,7 +37,7 @@ pub struct HashSpool {
 }
 
 impl HashSpool {
-    pub fn push(&mut self, record: Record) {
+    pub(super) fn push(&mut self, record: Record) {
         let (min, max) = self.key_span.unwrap_or((u128::MAX, 0));
         self.key_span = Some((min.min(record[0]), max.max(record[0])));
         self.records += 1;
@@ -50,11 +50,11 @@ impl HashSpool {
         }
     }
 
-    pub fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.records as usize
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.records == 0
     }
 
@@ -73,7 +73,7 @@ impl HashSpool {
         }
     }
 
-    pub fn cursor(&self) -> SpoolCursor<'_> {
+    pub(crate) fn cursor(&self) -> SpoolCursor<'_> {
         SpoolCursor {
             spool: self,
             offset: Some(0),
@@ -83,7 +83,7 @@ impl HashSpool {
 
     /// Returns the records whose key passes `keep`, ordered by key. Keys are hashes, so dividing
     /// their span evenly soon yields parts that fit in memory.
-    pub async fn into_sorted(self, keep: impl Fn(u128) -> bool) -> Result<HashSpool> {
+    pub(crate) async fn into_sorted(self, keep: impl Fn(u128) -> bool) -> Result<HashSpool> {
         let mut sorted = HashSpool::default();
         let mut pending = vec![self];
         while let Some(spool) = pending.pop() {
@@ -111,7 +111,7 @@ impl HashSpool {
         Ok(sorted)
     }
 
-    pub async fn key_filter(&self) -> Result<KeyFilter> {
+    pub(crate) async fn key_filter(&self) -> Result<KeyFilter> {
         let mut filter = KeyFilter(vec![0; self.records.clamp(64, FILTER_WORDS_MAX) as usize]);
         let mut cursor = self.cursor();
         while let Some([key, ..]) = cursor.next().await? {
@@ -123,7 +123,7 @@ impl HashSpool {
 }
 
 /// Reads a spool from its start.
-pub struct SpoolCursor<'a> {
+pub(super) struct SpoolCursor<'a> {
     spool: &'a HashSpool,
     /// The file offset of the next block, or `None` after the tail.
     offset: Option<u64>,
@@ -158,20 +158,20 @@ impl SpoolCursor<'_> {
         Ok(Some(block.chunks(words).map(decode).collect()))
     }
 
-    pub async fn peek(&mut self) -> Result<Option<Record>> {
+    pub(super) async fn peek(&mut self) -> Result<Option<Record>> {
         if self.block.as_slice().is_empty() {
             self.block = self.read_block().await?.unwrap_or_default().into_iter();
         }
         Ok(self.block.as_slice().first().copied())
     }
 
-    pub async fn next(&mut self) -> Result<Option<Record>> {
+    pub(super) async fn next(&mut self) -> Result<Option<Record>> {
         self.peek().await?;
         Ok(self.block.next())
     }
 
     /// In a sorted spool, skips smaller keys and returns the next record if it has `key`.
-    pub async fn next_with_key(&mut self, key: u128) -> Result<Option<Record>> {
+    pub(crate) async fn next_with_key(&mut self, key: u128) -> Result<Option<Record>> {
         while let Some(record) = self.peek().await?.filter(|record| record[0] <= key) {
             self.block.next();
             if record[0] == key {
@@ -183,7 +183,7 @@ impl SpoolCursor<'_> {
 }
 
 /// A Bloom filter of key hashes.
-pub struct KeyFilter(Vec<u64>);
+pub(super) struct KeyFilter(Vec<u64>);
 
 impl KeyFilter {
     fn position(&self, key: u128) -> (usize, u64) {
@@ -191,13 +191,13 @@ impl KeyFilter {
         (word as usize, (1 << (key % 64)) | (1 << (key / 64 % 64)))
     }
 
-    pub fn may_contain(&self, key: u128) -> bool {
+    pub(crate) fn may_contain(&self, key: u128) -> bool {
         let (word, bits) = self.position(key);
         self.0[word] & bits == bits
     }
 }
 
-pub fn temporary_file_error(error: impl std::fmt::Display) -> Error {
+pub(crate) fn temporary_file_error(error: impl std::fmt::Display) -> Error {
     let what = format!("cannot buffer differing rows in a temporary file (TMPDIR): {error}");
     Error::transient(Code::SourceFailed, what)
 }

@@ -43,7 +43,7 @@ const DELETED_KEY_BYTES_MAX: usize = 2 << 20;
 static LOG_SCAN: Mutex<Option<InFlightScan>> = Mutex::const_new(None);
 
 /// The log position and table definitions that the target reflects.
-pub struct AppliedState<'a> {
+pub(super) struct AppliedState<'a> {
     pub at: StartPosition,
     /// The table plans, indexed by table number.
     pub tables: Cow<'a, [TablePlan]>,
@@ -52,7 +52,7 @@ pub struct AppliedState<'a> {
 }
 
 impl<'a> AppliedState<'a> {
-    pub fn new(at: StartPosition, tables: &'a [TablePlan], checkpoint: &Checkpoint) -> Self {
+    pub(super) fn new(at: StartPosition, tables: &'a [TablePlan], checkpoint: &Checkpoint) -> Self {
         let suspended = checkpoint.apart.aside.keys();
         AppliedState {
             at,
@@ -95,7 +95,7 @@ struct ModifiedRows {
 
 /// The state of a modified row at the target's position, according to the changes after it.
 #[derive(Clone, Copy)]
-pub enum PriorRow {
+pub(super) enum PriorRow {
     Absent,
     /// The low half of the row's hash.
     Hash(u64),
@@ -125,7 +125,7 @@ impl KeyLookup {
 ///
 /// Fails if differences remain and DDL changed the table after that position, because it is then
 /// unknown whether the rows differed before the DDL.
-pub async fn mark_in_flight(
+pub(crate) async fn mark_in_flight(
     ctx: &TaskContext,
     applied_state: &AppliedState<'_>,
     no: TableNo,
@@ -182,7 +182,7 @@ pub async fn mark_in_flight(
 
 /// Returns the first keys that a table has lost after the target's position, in commit order. The
 /// table must be [eligible](is_eligible).
-pub async fn deleted_keys(
+pub(crate) async fn deleted_keys(
     ctx: &TaskContext,
     no: TableNo,
     at: &StartPosition,
@@ -554,7 +554,7 @@ impl ModifiedRows {
     }
 }
 
-pub fn hash_row(hasher: &mut RowChecksummer, row: &OwnedRow) -> RowHashes {
+pub(crate) fn hash_row(hasher: &mut RowChecksummer, row: &OwnedRow) -> RowHashes {
     let mut batch = RowBatch::new(row.len());
     if row.is_empty() {
         batch.push_bare_row();

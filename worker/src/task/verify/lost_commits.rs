@@ -12,7 +12,7 @@ use crate::runtime::work_unit_context::TaskContext;
 
 /// Checks the target's ledger for lost commits if `task` ends the copy, starts CDC or completes the
 /// job.
-pub async fn check_before(ctx: &TaskContext, task: &TaskKind) -> Result<()> {
+pub(crate) async fn check_before(ctx: &TaskContext, task: &TaskKind) -> Result<()> {
     let spec = &ctx.job.spec;
     let is_due = match task {
         TaskKind::Settle { .. }

@@ -14,14 +14,17 @@ const CHUNK_MISMATCHES: usize = PAIRED_ROWS_MAX as usize / 2;
 
 /// Differing rows in the order in which they were added.
 #[derive(Default)]
-pub struct MismatchList {
+pub(super) struct MismatchList {
     spool: HashSpool,
     pub counts: DifferenceCounts,
 }
 
 impl MismatchList {
     /// Pairs the rows of two sorted spools of key, row and representation hashes.
-    pub async fn from_row_hashes(source: &HashSpool, target: &HashSpool) -> Result<MismatchList> {
+    pub(crate) async fn from_row_hashes(
+        source: &HashSpool,
+        target: &HashSpool,
+    ) -> Result<MismatchList> {
         let mut list = MismatchList::default();
         let (mut source, mut target) = (source.cursor(), target.cursor());
         loop {
@@ -41,7 +44,7 @@ impl MismatchList {
         }
     }
 
-    pub fn extend(&mut self, mismatches: impl IntoIterator<Item = RowMismatch>) {
+    pub(super) fn extend(&mut self, mismatches: impl IntoIterator<Item = RowMismatch>) {
         for mismatch in mismatches {
             self.counts.add(mismatch.class, mismatch.copies);
             let class_and_copies = ((mismatch.class as u128) << 64) | u128::from(mismatch.copies);
@@ -50,7 +53,7 @@ impl MismatchList {
         }
     }
 
-    pub async fn filter_map(
+    pub(super) async fn filter_map(
         &self,
         select: impl Fn(RowMismatch) -> Option<RowMismatch>,
     ) -> Result<MismatchList> {
@@ -61,33 +64,33 @@ impl MismatchList {
         Ok(selected)
     }
 
-    pub async fn into_sorted(self) -> Result<MismatchList> {
+    pub(crate) async fn into_sorted(self) -> Result<MismatchList> {
         Ok(MismatchList {
             spool: self.spool.into_sorted(|_| true).await?,
             counts: self.counts,
         })
     }
 
-    pub async fn key_filter(&self) -> Result<KeyFilter> {
+    pub(crate) async fn key_filter(&self) -> Result<KeyFilter> {
         self.spool.key_filter().await
     }
 
-    pub async fn first(&self, count: usize) -> Result<Vec<RowMismatch>> {
+    pub(super) async fn first(&self, count: usize) -> Result<Vec<RowMismatch>> {
         let mut first = self.chunks().next().await?.unwrap_or_default();
         first.truncate(count);
         Ok(first)
     }
 
-    pub fn chunks(&self) -> MismatchChunks<'_> {
+    pub(super) fn chunks(&self) -> MismatchChunks<'_> {
         MismatchChunks(self.spool.cursor())
     }
 }
 
 /// Reads a sorted list in chunks of bounded size. The mismatches of one key share a chunk.
-pub struct MismatchChunks<'a>(SpoolCursor<'a>);
+pub(super) struct MismatchChunks<'a>(SpoolCursor<'a>);
 
 impl MismatchChunks<'_> {
-    pub async fn next(&mut self) -> Result<Option<Vec<RowMismatch>>> {
+    pub(super) async fn next(&mut self) -> Result<Option<Vec<RowMismatch>>> {
         let mut chunk = Vec::new();
         while chunk.len() < CHUNK_MISMATCHES
             && let Some([key, ..]) = self.0.peek().await?
@@ -110,7 +113,7 @@ fn decode([key, state, class_and_copies]: Record) -> RowMismatch {
 }
 
 /// Takes the rows with `key` from a sorted spool, counted by value and by stored representation.
-pub async fn rows_with_key(
+pub(crate) async fn rows_with_key(
     cursor: &mut SpoolCursor<'_>,
     key: u128,
 ) -> Result<(RowMultiset, RowMultiset)> {
@@ -122,6 +125,6 @@ pub async fn rows_with_key(
     Ok((rows, stored))
 }
 
-pub fn keys_of(mismatches: &[RowMismatch]) -> BTreeSet<u128> {
+pub(crate) fn keys_of(mismatches: &[RowMismatch]) -> BTreeSet<u128> {
     mismatches.iter().map(|mismatch| mismatch.key).collect()
 }

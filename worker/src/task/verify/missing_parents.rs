@@ -88,7 +88,7 @@ impl<'a> Pacer<'a> {
 }
 
 /// Runs a migration's schema check, and outside a cutover also validates the keys.
-pub async fn with_schema_check(
+pub(crate) async fn with_schema_check(
     ctx: &TaskContext,
     mark: Option<WriteCounters>,
 ) -> Result<TaskResult> {
@@ -119,7 +119,7 @@ pub async fn with_schema_check(
 }
 
 /// Validates the keys of a cutover's new side, which is the replication job's target.
-pub async fn check(ctx: &TaskContext, side: CheckScope) -> Result<Option<Check>> {
+pub(crate) async fn check(ctx: &TaskContext, side: CheckScope) -> Result<Option<Check>> {
     let Violations { errors, warnings } = find_violations(ctx, true).await?;
     let warnings = Vec::from_iter(warnings.into_iter().map(|it| it.note));
     let check = if !errors.is_empty() {
@@ -146,7 +146,7 @@ pub async fn check(ctx: &TaskContext, side: CheckScope) -> Result<Option<Check>>
 }
 
 /// Returns whether a violation of an existing key between two tables of the job is an error.
-pub async fn fails_job(
+pub(crate) async fn fails_job(
     ctx: &TaskContext,
     key: &ForeignKey,
     (child, parent): (TableNo, TableNo),

@@ -13,10 +13,10 @@ use connector_base::api::snapshot::Snapshot;
 use connector_base::{Error, ReadRequest, Result};
 
 /// The source's NULL counts of each table's counted columns.
-pub type SourceNulls = BTreeMap<TableNo, Vec<u64>>;
+pub(crate) type SourceNulls = BTreeMap<TableNo, Vec<u64>>;
 
 /// Returns the request to count a source table, with its NULLs if the job checks them.
-pub fn count_request(plan: &Plan, table: &TablePlan) -> ReadRequest {
+pub(crate) fn count_request(plan: &Plan, table: &TablePlan) -> ReadRequest {
     ReadRequest {
         counted: plan.strategy.checks_columns,
         ..ReadRequest::whole_source(table)
@@ -24,7 +24,7 @@ pub fn count_request(plan: &Plan, table: &TablePlan) -> ReadRequest {
 }
 
 /// Adds the counts, if there are any, to the result of their task.
-pub fn attach(plan: &Plan, result: TaskResult, nulls: &SourceNulls) -> TaskResult {
+pub(crate) fn attach(plan: &Plan, result: TaskResult, nulls: &SourceNulls) -> TaskResult {
     let counted = nulls.iter().filter(|(_, nulls)| !nulls.is_empty());
     let digests = counted.map(|(no, nulls)| (*no, plan.table(*no).source_null_digest(nulls)));
     result.with_findings(|findings| findings.source_nulls.extend(digests))
@@ -32,7 +32,7 @@ pub fn attach(plan: &Plan, result: TaskResult, nulls: &SourceNulls) -> TaskResul
 
 /// Counts tables in a snapshot. Of a table whose columns have been renamed or dropped since, only
 /// the rows can be counted.
-pub async fn count_in_snapshot(
+pub(crate) async fn count_in_snapshot(
     snapshot: &dyn Snapshot,
     requests: Vec<ReadRequest>,
 ) -> Result<Vec<(TableCount, Vec<u64>)>> {

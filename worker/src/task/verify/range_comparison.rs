@@ -28,7 +28,7 @@ use super::row_samples::RowSamples;
 use super::{range_coverage, recheck, table_split};
 use crate::runtime::work_unit_context::TaskContext;
 
-pub async fn run(
+pub(crate) async fn run(
     ctx: &TaskContext,
     spec: Option<PartitionSpec>,
     rows_per_second: Option<u64>,
@@ -101,7 +101,7 @@ pub(super) struct FirstPass {
 
 impl FirstPass {
     /// Compares server-side checksums if the job uses them, and reads the rows unless they match.
-    pub async fn run(range: &RangeReader<'_>) -> Result<FirstPass> {
+    pub(super) async fn run(range: &RangeReader<'_>) -> Result<FirstPass> {
         match range.matching_server_checksum().await? {
             Some(checksum) => Ok(FirstPass {
                 at_source: checksum,
@@ -112,7 +112,7 @@ impl FirstPass {
         }
     }
 
-    pub async fn read_rows(range: &RangeReader<'_>) -> Result<FirstPass> {
+    pub(super) async fn read_rows(range: &RangeReader<'_>) -> Result<FirstPass> {
         let [mut source_keys, mut target_keys] = [range; 2].map(|it| Box::new(KeySpool::new(it)));
         let ((source_sums, source_rows), (target_sums, target_rows)) = tokio::try_join!(
             Box::pin(hash_rows(

@@ -29,7 +29,7 @@ pub(super) fn replaces_target_counts(ctx: &TaskContext, table: &TablePlan) -> bo
         && ctx.plan().is_ok_and(|plan| plan.strategy.checks_columns)
 }
 
-pub async fn run(ctx: &TaskContext, count: CountRows) -> Result<TaskResult> {
+pub(crate) async fn run(ctx: &TaskContext, count: CountRows) -> Result<TaskResult> {
     let Some(spec) = count.spec else {
         return Err(Error::permanent(
             Code::Internal,

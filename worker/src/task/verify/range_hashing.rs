@@ -83,11 +83,11 @@ pub(crate) struct RangeReader<'a> {
 }
 
 impl<'a> RangeReader<'a> {
-    pub fn whole_table(ctx: &'a TaskContext, table: TablePlan) -> Result<RangeReader<'a>> {
+    pub(crate) fn whole_table(ctx: &'a TaskContext, table: TablePlan) -> Result<RangeReader<'a>> {
         RangeReader::new(ctx, table, RangeKey::default(), Vec::new(), None)
     }
 
-    pub fn new(
+    pub(crate) fn new(
         ctx: &'a TaskContext,
         table: TablePlan,
         range_key: RangeKey,
@@ -117,7 +117,7 @@ impl<'a> RangeReader<'a> {
 
     /// Returns a reader that also compares the stored generated columns, if the table has any. It
     /// pairs rows by the same key hashes or, with `by_values`, by all their copied values.
-    pub fn with_generated_values(&self, by_values: bool) -> Option<Box<RangeReader<'a>>> {
+    pub(crate) fn with_generated_values(&self, by_values: bool) -> Option<Box<RangeReader<'a>>> {
         let table = self.table.with_generated_values(&self.ctx.job.spec)?;
         let mut range = Box::new(RangeReader {
             table,
@@ -139,7 +139,7 @@ impl<'a> RangeReader<'a> {
     }
 
     /// Fails if the source has a row on the wrong shard, which the filter hides from a comparison.
-    pub async fn check_placement(&self) -> Result<()> {
+    pub(crate) async fn check_placement(&self) -> Result<()> {
         let Some(shard) = MergedShard::of_table(self.ctx, &self.table)? else {
             return Ok(());
         };
@@ -147,7 +147,7 @@ impl<'a> RangeReader<'a> {
         shard.check_stored_rows(self.ctx, rows).await
     }
 
-    pub fn hasher(&self) -> RowChecksummer {
+    pub(crate) fn hasher(&self) -> RowChecksummer {
         let encoding = cell_encoding(self.ctx.job.spec.source.engine(), self.table.form);
         let folder = RowChecksummer::new(self.table.rows(), self.table.form, encoding, &self.key);
         let verdicts = &self.table.columns;
@@ -156,14 +156,14 @@ impl<'a> RangeReader<'a> {
     }
 
     /// Returns whether other tasks are sure to compare further key ranges of the table.
-    pub fn is_partial_key_range(&self) -> bool {
+    pub(crate) fn is_partial_key_range(&self) -> bool {
         let ranges = &self.ranges;
         let lacks_an_end =
             ranges.iter().all(|it| it.from.is_some()) || ranges.iter().all(|it| it.until.is_some());
         !ranges.is_empty() && lacks_an_end && !self.is_hash_slice()
     }
 
-    pub fn is_hash_slice(&self) -> bool {
+    pub(crate) fn is_hash_slice(&self) -> bool {
         split::is_hash_split(&self.table, &self.range_key.columns)
     }
 
@@ -308,7 +308,7 @@ impl<'a> RangeReader<'a> {
 
     /// Passes the hashes and cells of every row of one side to `visit`, subject to throttling.
     /// Returns the snapshot of a pinned read.
-    pub async fn for_each_row(
+    pub(crate) async fn for_each_row(
         &self,
         end: MonitoredSide,
         mut visit: impl FnMut(RowHashes, &[Option<&[u8]>]),
@@ -449,7 +449,7 @@ impl<'a> RangeReader<'a> {
 
     /// Returns the range's checksum if both servers can compute it themselves and their results are
     /// equal.
-    pub async fn matching_server_checksum(&self) -> Result<Option<Digest>> {
+    pub(crate) async fn matching_server_checksum(&self) -> Result<Option<Digest>> {
         let fast = match &self.ctx.job.spec.purpose {
             JobPurpose::Verify(options) => options.fast,
             JobPurpose::Migrate => {

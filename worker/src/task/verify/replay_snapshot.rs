@@ -30,7 +30,7 @@ type Registry = BTreeMap<JobUid, (Weak<ReplaySnapshot>, JoinSet<Option<()>>)>;
 
 static SNAPSHOTS: Mutex<Registry> = Mutex::new(BTreeMap::new());
 
-pub struct ReplaySnapshot {
+pub(crate) struct ReplaySnapshot {
     pub snapshot: Arc<dyn Snapshot>,
     /// Where the replay ended. Another process may have moved the target further since.
     pub position: OnceLock<LogOrder>,
@@ -46,7 +46,7 @@ struct LastChanges {
 }
 
 /// Returns the position at which a replay stops, after taking a snapshot if the job needs one.
-pub async fn choose_stop_position(
+pub(crate) async fn choose_stop_position(
     ctx: &TaskContext,
     source: &dyn Connector,
     has_unlogged_cascades: bool,
@@ -110,7 +110,7 @@ async fn awaits_verification(shared: &WorkerServices, id: JobId, job: &LoadedJob
 }
 
 /// Returns a handle of the job's snapshot, which does not keep it open.
-pub fn find(job: &JobUid) -> Weak<ReplaySnapshot> {
+pub(crate) fn find(job: &JobUid) -> Weak<ReplaySnapshot> {
     lock(&SNAPSHOTS)
         .get(job)
         .map(|(handle, _)| Weak::clone(handle))
@@ -118,13 +118,13 @@ pub fn find(job: &JobUid) -> Weak<ReplaySnapshot> {
 }
 
 /// Closes the job's snapshot.
-pub fn release(job: &JobUid) {
+pub(crate) fn release(job: &JobUid) {
     lock(&SNAPSHOTS).retain(|uid, (handle, _)| uid != job && handle.strong_count() > 0);
 }
 
 impl ReplaySnapshot {
     /// Records a batch that the replay applies.
-    pub fn record(&self, batch: &ChangeBatch, is_spooled: bool) {
+    pub(crate) fn record(&self, batch: &ChangeBatch, is_spooled: bool) {
         let size = |batch: &ChangeBatch| {
             size_of::<ChangeBatch>()
                 + batch.rows.bytes()
@@ -149,7 +149,7 @@ impl ReplaySnapshot {
     }
 
     /// Returns the last replayed batches of a table in order, and whether each came from the spool.
-    pub fn last_changes(&self, table: TableNo) -> Vec<(ChangeBatch, bool)> {
+    pub(crate) fn last_changes(&self, table: TableNo) -> Vec<(ChangeBatch, bool)> {
         let last = lock(&self.last_changes);
         last.batches
             .iter()
@@ -159,12 +159,12 @@ impl ReplaySnapshot {
     }
 
     /// Returns whether the last changes are sure to reach back to the snapshot.
-    pub fn has_all_changes(&self) -> bool {
+    pub(crate) fn has_all_changes(&self) -> bool {
         !lock(&self.last_changes).has_discarded
     }
 
     /// Returns whether rows of the table were updated at the end of the replay.
-    pub fn has_updates(&self, table: TableNo) -> bool {
+    pub(crate) fn has_updates(&self, table: TableNo) -> bool {
         let last = lock(&self.last_changes);
         last.batches
             .iter()

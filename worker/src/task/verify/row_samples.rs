@@ -12,13 +12,13 @@ use super::mismatch_list::keys_of;
 use super::range_hashing::RangeReader;
 
 /// The sampled rows of both sides.
-pub struct RowSamples {
+pub(super) struct RowSamples {
     pub source: SideSample,
     pub target: SideSample,
 }
 
 /// The rows with certain keys on one side.
-pub struct SideSample {
+pub(super) struct SideSample {
     pub side: MonitoredSide,
     keys: BTreeSet<u128>,
     /// The rows as of the latest read, if any. Of several rows with one key, the first is kept.
@@ -26,7 +26,7 @@ pub struct SideSample {
 }
 
 impl RowSamples {
-    pub fn new(mismatches: &[RowMismatch]) -> RowSamples {
+    pub(super) fn new(mismatches: &[RowMismatch]) -> RowSamples {
         let sample = |side| SideSample {
             side,
             keys: keys_of(mismatches),
@@ -40,7 +40,7 @@ impl RowSamples {
 
     /// Describes the keys, columns and values of the given rows. Reads the range only if some of
     /// them have not been sampled.
-    pub async fn describe(
+    pub(super) async fn describe(
         self,
         range: &RangeReader<'_>,
         mismatches: &[RowMismatch],
@@ -63,7 +63,7 @@ impl RowSamples {
 
 impl SideSample {
     /// Reads this side, renews the sample and passes the hashes of every row to `visit`.
-    pub async fn read(
+    pub(super) async fn read(
         &mut self,
         range: &RangeReader<'_>,
         mut visit: impl FnMut(RowHashes),

@@ -28,7 +28,7 @@ type KeyRows = (u64, u128);
 
 /// Marks the in-flight rows of sorted `mismatches`, and removes those that are correct as of the
 /// target's position. `target_rows` are the sorted hashes that `range` yields, if they are at hand.
-pub async fn remove_confirmed(
+pub(crate) async fn remove_confirmed(
     range: &RangeReader<'_>,
     applied_state: &AppliedState<'_>,
     no: TableNo,

@@ -29,7 +29,7 @@ use crate::stored_tables::{TargetTables, all_definitions, mapped_definitions};
 use crate::task::inspect::{inventory, schema_drift, table_selection};
 use crate::throttle::rate_limiter::UnitThrottle;
 
-pub async fn run(ctx: &TaskContext, before: Option<WriteCounters>) -> Result<TaskResult> {
+pub(crate) async fn run(ctx: &TaskContext, before: Option<WriteCounters>) -> Result<TaskResult> {
     let (plan, source) = (ctx.plan()?, ctx.source()?);
     let ((seen, omitted), definitions) = tokio::try_join!(
         Box::pin(inventory::inspect_again(ctx)),
@@ -172,13 +172,13 @@ async fn target_definitions(ctx: &TaskContext) -> Result<Vec<TableSchema>> {
 
 /// Returns whether source and target have the same engine and flavor, so that their definitions are
 /// directly comparable.
-pub fn is_same_dialect(plan: &Plan) -> bool {
+pub(crate) fn is_same_dialect(plan: &Plan) -> bool {
     let (from, to) = (&plan.source, &plan.target);
     from.engine == to.engine && !flavors_differ(from, to)
 }
 
 /// Returns the tables whose modifications the source's write counters detect.
-pub fn write_tracked_tables(plan: &Plan) -> BTreeSet<TableNo> {
+pub(crate) fn write_tracked_tables(plan: &Plan) -> BTreeSet<TableNo> {
     let tables = (0u32..).map(TableNo).zip(&plan.tables);
     let source = plan.source.engine.dialect();
     let covered = |(_, table): &(TableNo, &TablePlan)| {
@@ -231,7 +231,7 @@ fn unlisted_tables(
 
 /// Plans the job again from a new inspection of the source. Returns the plan and the job
 /// specification used for it.
-pub fn replan(ctx: &TaskContext, mut seen: Inspection) -> Result<(Plan, JobSpec)> {
+pub(crate) fn replan(ctx: &TaskContext, mut seen: Inspection) -> Result<(Plan, JobSpec)> {
     let (plan, spec) = (ctx.plan()?, &ctx.job.spec);
     let (from, to) = (plan.source.engine, plan.target.engine);
     let tables = naming::selectable_tables(std::mem::take(&mut seen.tables), from, to);
@@ -267,7 +267,7 @@ pub fn replan(ctx: &TaskContext, mut seen: Inspection) -> Result<(Plan, JobSpec)
 }
 
 /// Returns the schema changes on the source since planning that the target does not have.
-pub async fn find_schema_changes(ctx: &TaskContext) -> Result<Vec<SchemaDifference>> {
+pub(crate) async fn find_schema_changes(ctx: &TaskContext) -> Result<Vec<SchemaDifference>> {
     let seen = ctx.source()?.inspect(Role::Source, &ctx.job.spec).await?;
     Ok(compare_with_plan(ctx, seen, load_checkpoint(ctx).await?)
         .await?
@@ -309,7 +309,7 @@ async fn compare_with_plan(
 }
 
 /// Returns the CHECK constraints that a resynced or adopted target lacks.
-pub async fn find_lost_checks(
+pub(crate) async fn find_lost_checks(
     ctx: &TaskContext,
     checkpoint: &Checkpoint,
 ) -> Result<Vec<SchemaDifference>> {
@@ -349,7 +349,7 @@ pub async fn find_lost_checks(
 
 /// Returns the job's CDC checkpoint from the target, which also lists altered and suspended tables.
 /// Returns the default if there is none.
-pub async fn load_checkpoint(ctx: &TaskContext) -> Result<Checkpoint> {
+pub(crate) async fn load_checkpoint(ctx: &TaskContext) -> Result<Checkpoint> {
     if ctx.plan()?.follow == FollowMode::Off {
         return Ok(Checkpoint::default());
     }

@@ -23,7 +23,7 @@ use crate::task::copy::{read_ahead, transforming_reader};
 use crate::task::row_scope;
 
 /// The part of a table whose digest is computed.
-pub enum DigestScope {
+pub(crate) enum DigestScope {
     /// The given key ranges, or the whole table for `None`.
     Ranges(Option<PartitionSpec>),
     /// The rows written by a range of partitions. Used for archives, whose rows are unordered.
@@ -34,7 +34,7 @@ pub enum DigestScope {
 
 impl DigestScope {
     /// Selects the scope from the parameters of a verification task.
-    pub fn new(
+    pub(crate) fn new(
         written: Option<task::PartitionRun>,
         scan: Option<Box<TargetRangeScan>>,
         spec: Option<Box<PartitionSpec>>,
@@ -48,7 +48,7 @@ impl DigestScope {
     }
 }
 
-pub async fn run(
+pub(crate) async fn run(
     ctx: &TaskContext,
     table: TableNo,
     at_source: bool,

@@ -13,7 +13,10 @@ use connector_base::{Error, Result};
 use crate::runtime::work_unit_context::TaskContext;
 
 /// Returns the key ranges or hash slices in which to compare `table`, or `None` to compare it whole.
-pub async fn split_large_table(ctx: &TaskContext, table: &TablePlan) -> Result<Option<KeySample>> {
+pub(crate) async fn split_large_table(
+    ctx: &TaskContext,
+    table: &TablePlan,
+) -> Result<Option<KeySample>> {
     let parts = part_count(ctx.plan()?, &ctx.job.spec, table);
     if parts < 2 {
         return Ok(None);
@@ -55,7 +58,7 @@ async fn split(ctx: &TaskContext, table: &TablePlan, parts: u32) -> Result<Optio
 }
 
 /// Limits the number and size of sampled bounds, because they are stored in the Raft log.
-pub fn limit_bounds(sample: &mut KeySample) {
+pub(crate) fn limit_bounds(sample: &mut KeySample) {
     while sample.bounds.len() >= limits::VERIFY_PARTS_MAX as usize
         || sample.bounds.bytes() > limits::VERIFY_BOUNDS_BYTES_MAX
     {

@@ -18,7 +18,7 @@ use crate::task::copy::read_ahead;
 const PAUSE_MAX: Duration = Duration::from_secs(20);
 
 /// A throttled read of one range from one database.
-pub struct RangeScan<'a> {
+pub(super) struct RangeScan<'a> {
     ctx: &'a TaskContext,
     end: MonitoredSide,
     wait: WaitOn,
@@ -32,7 +32,7 @@ pub struct RangeScan<'a> {
 
 impl<'a> RangeScan<'a> {
     /// Starts a scan with the reader that `opening` returns.
-    pub async fn open(
+    pub(super) async fn open(
         ctx: &'a TaskContext,
         end: MonitoredSide,
         rows_per_second: Option<u64>,
@@ -58,12 +58,12 @@ impl<'a> RangeScan<'a> {
     }
 
     /// Returns the next batch. Call [`Self::record`] and [`Self::throttle`] after processing it.
-    pub async fn next_batch(&mut self) -> Result<Option<RowBatch>> {
+    pub(crate) async fn next_batch(&mut self) -> Result<Option<RowBatch>> {
         self.ctx.meter.timed(self.wait, self.reader.next()).await
     }
 
     /// Counts a processed batch.
-    pub async fn record(&mut self, rows: u64, bytes: u64) -> Result<()> {
+    pub(super) async fn record(&mut self, rows: u64, bytes: u64) -> Result<()> {
         self.rows_read += rows;
         self.ctx
             .shared
@@ -73,7 +73,7 @@ impl<'a> RangeScan<'a> {
     }
 
     /// Waits after a batch as long as throttling and the rate limit require.
-    pub async fn throttle(&mut self, rows: u64, bytes: u64) {
+    pub(super) async fn throttle(&mut self, rows: u64, bytes: u64) {
         let worked = self
             .ctx
             .throttle
@@ -89,17 +89,17 @@ impl<'a> RangeScan<'a> {
         self.batch_started = Instant::now();
     }
 
-    pub fn rows_read(&self) -> u64 {
+    pub(crate) fn rows_read(&self) -> u64 {
         self.rows_read
     }
 
     /// See [`SourceReader::snapshot`].
-    pub fn snapshot(&self) -> Option<String> {
+    pub(super) fn snapshot(&self) -> Option<String> {
         self.reader.snapshot()
     }
 
     /// Returns the server's own row count for the range, if the reader requested one.
-    pub fn server_count(&self) -> Option<u64> {
+    pub(crate) fn server_count(&self) -> Option<u64> {
         self.reader.server_count()
     }
 }

@@ -42,7 +42,7 @@ struct MonitoredJob {
 
 /// The latest measurements for one job, with their timestamps.
 #[derive(Default)]
-pub struct LatestMeasurements {
+pub(crate) struct LatestMeasurements {
     values: Mutex<BTreeMap<ThrottleCheck, (PollResult, Instant)>>,
     probe: Mutex<Option<(LatencyProbe, Instant)>>,
     /// The address of the server whose read latency is being measured.
@@ -52,23 +52,23 @@ pub struct LatestMeasurements {
 }
 
 impl LatestMeasurements {
-    pub fn record(&self, subject: &ThrottleCheck, answer: PollResult) {
+    pub(crate) fn record(&self, subject: &ThrottleCheck, answer: PollResult) {
         lock_unpoisoned(&self.values).insert(subject.clone(), (answer, Instant::now()));
     }
 
-    pub fn record_probe(&self, probe: LatencyProbe) {
+    pub(crate) fn record_probe(&self, probe: LatencyProbe) {
         let before = lock_unpoisoned(&self.probe).replace((probe, Instant::now()));
         if before.is_none() {
             self.first_probe.notify_one();
         }
     }
 
-    pub fn set_probed_server(&self, server: Option<&str>) {
+    pub(crate) fn set_probed_server(&self, server: Option<&str>) {
         *lock_unpoisoned(&self.probed_server) = server.map(str::to_owned);
     }
 
     /// Records a second address of the source server, under which the job uses it as the target.
-    pub fn set_server_alias(&self, server: Option<String>) {
+    pub(crate) fn set_server_alias(&self, server: Option<String>) {
         *lock_unpoisoned(&self.server_alias) = server;
     }
 }
@@ -85,7 +85,7 @@ impl LoadMonitor {
 
     /// Waits for the first latency measurement of a job's source, which the job needs before it
     /// proceeds.
-    pub async fn wait_for_first_probe(&self) {
+    pub(crate) async fn wait_for_first_probe(&self) {
         self.first_probe.notified().await;
     }
 
@@ -120,7 +120,7 @@ impl LoadMonitor {
         }
     }
 
-    pub fn measurements(&self) -> Vec<LoadMeasurements> {
+    pub(crate) fn measurements(&self) -> Vec<LoadMeasurements> {
         let jobs = lock_unpoisoned(&self.jobs);
         let seen = jobs.iter().map(|(job, watched)| {
             let values = lock_unpoisoned(&watched.measurements.values);

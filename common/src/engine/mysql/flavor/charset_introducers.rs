@@ -5,7 +5,7 @@
 use crate::schema::{Column, ColumnDefault, Engine};
 
 /// Removes introducers from a column's default and generation expressions.
-pub fn remove_introducers(column: &mut Column) {
+pub(crate) fn remove_introducers(column: &mut Column) {
     if let Some(generated) = &mut column.generated {
         generated.expression = without_introducers(&generated.expression);
     }

@@ -18,7 +18,11 @@ const PORTABLE_FUNCTIONS: &str = "ABS AND BIT_LENGTH CASE CAST CEIL CEILING CHAR
 
 /// Keeps a column's default expression if both flavors support it; otherwise removes it and adds a
 /// note.
-pub fn translate_default(table: &str, column: &mut Column, mapping: &mut MappingDiagnostics) {
+pub(crate) fn translate_default(
+    table: &str,
+    column: &mut Column,
+    mapping: &mut MappingDiagnostics,
+) {
     let Some(ColumnDefault::Expression(text)) = &mut column.default else {
         return;
     };

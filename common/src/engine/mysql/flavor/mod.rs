@@ -23,13 +23,13 @@ const MYSQL_KEY_BYTES: u32 = 3_072;
 /// Length of a hexadecimal SHA-256 hash. Key parts up to this length are not hashed.
 const HASH_BYTES: u32 = 64;
 /// Whether a server of this version is MariaDB.
-pub fn is_mariadb(version: &str) -> bool {
+pub(super) fn is_mariadb(version: &str) -> bool {
     version.contains("MariaDB")
 }
 
 /// Translates tables to the target's flavor. If both flavors are the same, only adjusts the keys of
 /// tables without native DDL.
-pub fn translate_flavor(
+pub(crate) fn translate_flavor(
     tables: &mut [TableSchema],
     source: &EndpointFacts,
     target: &EndpointFacts,
@@ -301,7 +301,7 @@ fn version_at_least(facts: &EndpointFacts, major: u32, minor: u32) -> bool {
 }
 
 /// Parses the major and minor numbers of a server version.
-pub fn parse_version(text: &str) -> (u32, u32) {
+pub(crate) fn parse_version(text: &str) -> (u32, u32) {
     let mut numbers = text.split(|c: char| !c.is_ascii_digit());
     let mut next = || numbers.next().and_then(|n| n.parse::<u32>().ok());
     (next().unwrap_or(0), next().unwrap_or(0))

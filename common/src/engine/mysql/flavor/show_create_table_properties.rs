@@ -5,7 +5,7 @@ use crate::engine::MappingDiagnostics;
 use crate::schema::{ColumnDefault, Engine, Index, IndexColumn, Omission, TableSchema};
 
 /// Name of the unique index that replaces a primary key on column prefixes.
-pub const PREFIXED_KEY: &str = "primary_prefix";
+pub(crate) const PREFIXED_KEY: &str = "primary_prefix";
 /// Table and column clauses that are not migrated to another flavor or engine, with their
 /// descriptions.
 const OMITTED_CLAUSES: [(&str, &str); 5] = [
@@ -24,7 +24,7 @@ const OMITTED_INDEX_CLAUSES: [(&str, &str); 3] = [
 
 /// Copies a prefixed primary key and ON UPDATE clauses from the native DDL into the index and
 /// column metadata.
-pub fn extract_ddl_properties(table: &mut TableSchema) {
+pub(crate) fn extract_ddl_properties(table: &mut TableSchema) {
     table.indexes.extend(prefixed_key(table));
     let body = strip_quoted(table.native_ddl.as_deref().unwrap_or_default());
     // After the first line, the DDL has one line per column.
@@ -63,7 +63,7 @@ fn prefixed_key(table: &TableSchema) -> Option<Index> {
 
 /// Adds a note that lists the features of the native DDL that are not migrated to another flavor or
 /// engine.
-pub fn note_omitted_clauses(table: &TableSchema, mapping: &mut MappingDiagnostics) {
+pub(crate) fn note_omitted_clauses(table: &TableSchema, mapping: &mut MappingDiagnostics) {
     let body = table.native_ddl.as_deref().unwrap_or_default();
     let mut lost: Vec<String> = OMITTED_CLAUSES
         .iter()
@@ -105,7 +105,7 @@ pub fn note_omitted_clauses(table: &TableSchema, mapping: &mut MappingDiagnostic
 }
 
 /// Returns DDL with all quoted identifiers and string literals removed.
-pub fn strip_quoted(text: &str) -> String {
+pub(crate) fn strip_quoted(text: &str) -> String {
     let tokens = Engine::Mysql.syntax().tokens(text);
     tokens
         .filter(|token| !token.is_quoted())

@@ -25,7 +25,7 @@ const REMOVED_IN_MYSQL_8: [&str; 11] = [
 ];
 
 /// Rewrites an object's statements for a server of this `version`.
-pub fn adapt_to_version(object: &mut SchemaObject, version: &str) {
+pub(crate) fn adapt_to_version(object: &mut SchemaObject, version: &str) {
     for statement in &mut object.statements {
         *statement = adapt_statement(statement, version);
     }

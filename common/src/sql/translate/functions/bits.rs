@@ -63,12 +63,12 @@ impl<'a> Context<'a> {
         prefixed(expr, UnaryOperator::BitwiseNot).filter(|it| !matches!(it, Expr::BinaryOp { .. }))
     }
 
-    pub fn is_bit_operation(&self, expr: &'a Expr) -> bool {
+    pub(crate) fn is_bit_operation(&self, expr: &'a Expr) -> bool {
         matches!(expr, Expr::BinaryOp { op, .. } if bit_operation(op).is_some())
             || self.complemented(expr).is_some()
     }
 
-    pub fn bit_expression(&mut self, expr: &'a Expr) -> Result<Value> {
+    pub(crate) fn bit_expression(&mut self, expr: &'a Expr) -> Result<Value> {
         let bits = self.signed_bits(expr)?;
         if bits.is_not_negative || !self.has_unsigned_bits() {
             return Ok(bits);

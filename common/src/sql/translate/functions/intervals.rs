@@ -24,7 +24,7 @@ fn parse_unit(text: &str) -> Result<Unit> {
 }
 
 impl<'a> Context<'a> {
-    pub fn date_arithmetic(
+    pub(crate) fn date_arithmetic(
         &mut self,
         left: &Value,
         subtracts: bool,
@@ -172,7 +172,7 @@ impl<'a> Context<'a> {
         self.apply(operation, &[&from, &to], Kind::Integer)
     }
 
-    pub fn time_difference(&mut self, arguments: &[&'a Expr]) -> Result<Value> {
+    pub(crate) fn time_difference(&mut self, arguments: &[&'a Expr]) -> Result<Value> {
         let &[Expr::Identifier(unit), from, to] = arguments else {
             return unsupported("a time difference with these arguments");
         };
@@ -189,7 +189,7 @@ impl<'a> Context<'a> {
     }
 
     /// Returns the Unix time of a value that is not a reading of the clock.
-    pub fn unix_time(&mut self, value: &Value) -> Result<Value> {
+    pub(crate) fn unix_time(&mut self, value: &Value) -> Result<Value> {
         if self.source.typing != Typing::Coercing {
             return unsupported("the Unix time of a stored or local timestamp");
         }
@@ -238,7 +238,7 @@ impl<'a> Context<'a> {
     }
 
     /// Converts a Unix time to the session's time zone.
-    pub fn local_time(&mut self, seconds: &Value) -> Result<Value> {
+    pub(crate) fn local_time(&mut self, seconds: &Value) -> Result<Value> {
         let seconds = self.numeric_operand(seconds)?;
         let seconds = self.round_quotient(&seconds)?;
         // A dynamically typed target adds only whole seconds.

@@ -46,7 +46,11 @@ fn parse_path(path: &str) -> Option<Vec<Step>> {
 }
 
 impl<'a> Context<'a> {
-    pub fn json_call(&mut self, function: JsonFunction, arguments: &[&'a Expr]) -> Result<Value> {
+    pub(crate) fn json_call(
+        &mut self,
+        function: JsonFunction,
+        arguments: &[&'a Expr],
+    ) -> Result<Value> {
         if let (JsonFunction::Unquote, &[argument]) = (function, arguments)
             && let Expr::Function(call) = without_parentheses(argument)
             && self

@@ -41,7 +41,7 @@ fn call_arguments(call: &ast::Function) -> Option<Vec<&Expr>> {
 }
 
 impl<'a> Context<'a> {
-    pub fn call(&mut self, call: &'a ast::Function) -> Result<Value> {
+    pub(super) fn call(&mut self, call: &'a ast::Function) -> Result<Value> {
         let Some(arguments) = call_arguments(call) else {
             return unsupported(call);
         };
@@ -74,7 +74,7 @@ impl<'a> Context<'a> {
     }
 
     /// Translates the functions that have a syntax of their own.
-    pub fn keyword_call(&mut self, call: &'a Expr) -> Result<Value> {
+    pub(crate) fn keyword_call(&mut self, call: &'a Expr) -> Result<Value> {
         const PLAIN: CeilFloorKind = CeilFloorKind::DateTimeField(DateTimeField::NoDateTime);
         let (function, arguments): (_, Vec<&Expr>) = match call {
             Expr::Substring {
@@ -208,7 +208,7 @@ impl<'a> Context<'a> {
         self.apply(operation, &Vec::from_iter(&filled), kind)
     }
 
-    pub fn random(&mut self, random: RandomValue) -> Result<Value> {
+    pub(super) fn random(&mut self, random: RandomValue) -> Result<Value> {
         const DIGITS_PER_CALL: usize = 32;
         self.require_mutable("random numbers")?;
         self.volatile = true;

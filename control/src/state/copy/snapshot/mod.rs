@@ -53,7 +53,7 @@ impl State {
 
 impl Job {
     /// Whether the job reads a consistent snapshot instead of using CDC.
-    pub fn uses_snapshot(&self) -> bool {
+    pub(crate) fn uses_snapshot(&self) -> bool {
         self.plan.as_ref().is_some_and(|plan| plan.snapshot)
     }
 

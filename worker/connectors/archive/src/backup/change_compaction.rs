@@ -13,13 +13,13 @@ use common::row::digest::RowHasher;
 
 /// A hash-based subset of all keys, used to merge a large change set in several passes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct KeyShard {
+pub(crate) struct KeyShard {
     pub index: u32,
     pub count: u32,
 }
 
 impl KeyShard {
-    pub const ALL: KeyShard = KeyShard { index: 0, count: 1 };
+    pub(crate) const ALL: KeyShard = KeyShard { index: 0, count: 1 };
 
     fn contains(self, hash: u128) -> bool {
         hash % u128::from(self.count) == u128::from(self.index)
@@ -40,7 +40,7 @@ enum CompactedKeyState {
 
 /// The effect of the compacted changes on one copied row.
 #[derive(Debug, PartialEq, Eq)]
-pub enum CopiedRowAction {
+pub(crate) enum CopiedRowAction {
     Keep,
     Delete,
     /// Keep the row, but replace these cells.
@@ -48,7 +48,7 @@ pub enum CopiedRowAction {
 }
 
 /// The net effect of CDC changes on one key shard of a table.
-pub struct ChangeCompactor {
+pub(crate) struct ChangeCompactor {
     hasher: RowKeyHasher,
     shard: KeyShard,
     /// Whether the table was truncated, which deletes all copied rows.
@@ -67,7 +67,7 @@ pub struct ChangeCompactor {
 }
 
 /// Computes the 128-bit key hash that identifies a row.
-pub struct RowKeyHasher {
+pub(crate) struct RowKeyHasher {
     columns: Vec<DigestColumn>,
     /// Indexes of the key columns. If empty, the whole row is hashed.
     key: Vec<usize>,
@@ -75,7 +75,7 @@ pub struct RowKeyHasher {
 }
 
 impl RowKeyHasher {
-    pub fn new(columns: Vec<DigestColumn>, key: Vec<usize>) -> RowKeyHasher {
+    pub(crate) fn new(columns: Vec<DigestColumn>, key: Vec<usize>) -> RowKeyHasher {
         RowKeyHasher {
             columns,
             key,
@@ -84,7 +84,7 @@ impl RowKeyHasher {
     }
 
     /// Hashes the cells of a key in key order, or all cells of a row if the table is keyless.
-    pub fn hash_key<'a>(&mut self, cells: impl Iterator<Item = Option<&'a [u8]>>) -> u128 {
+    pub(crate) fn hash_key<'a>(&mut self, cells: impl Iterator<Item = Option<&'a [u8]>>) -> u128 {
         for (at, cell) in cells.enumerate() {
             let column = &self.columns[self.key.get(at).copied().unwrap_or(at)];
             match cell {
@@ -95,7 +95,7 @@ impl RowKeyHasher {
         self.hasher.finish()
     }
 
-    pub fn hash_row(&mut self, row: &[Option<&[u8]>]) -> u128 {
+    pub(crate) fn hash_row(&mut self, row: &[Option<&[u8]>]) -> u128 {
         if self.key.is_empty() {
             self.hash_key(row.iter().copied())
         } else {
@@ -106,7 +106,7 @@ impl RowKeyHasher {
 }
 
 /// Iterates over the rows of `batch`, each as a vector of cells.
-pub fn iter_rows(batch: &RowBatch) -> impl Iterator<Item = Vec<Option<&[u8]>>> {
+pub(crate) fn iter_rows(batch: &RowBatch) -> impl Iterator<Item = Vec<Option<&[u8]>>> {
     let mut cells = batch.cells();
     let columns = batch.columns();
     (0..batch.rows()).map(move |_| cells.by_ref().take(columns).collect())
@@ -125,7 +125,11 @@ fn row_bytes(row: &[Option<&[u8]>]) -> usize {
 impl ChangeCompactor {
     /// Creates an empty compactor. `columns` defines how each cell is hashed, and `key` holds the
     /// indexes of the key columns.
-    pub fn new(columns: Vec<DigestColumn>, key: Vec<usize>, share: KeyShard) -> ChangeCompactor {
+    pub(crate) fn new(
+        columns: Vec<DigestColumn>,
+        key: Vec<usize>,
+        share: KeyShard,
+    ) -> ChangeCompactor {
         ChangeCompactor {
             hasher: RowKeyHasher::new(columns, key),
             shard: share,
@@ -140,27 +144,27 @@ impl ChangeCompactor {
     }
 
     /// Returns whether no changes are recorded.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         !self.truncated && self.states.is_empty() && self.row_deltas.is_empty()
     }
 
     /// Returns the approximate memory use in bytes.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
     /// Returns whether the changes can be merged one key shard at a time.
-    pub fn is_shardable(&self) -> bool {
+    pub(crate) fn is_shardable(&self) -> bool {
         !self.has_key_updates
     }
 
-    pub fn shard(&self) -> KeyShard {
+    pub(crate) fn shard(&self) -> KeyShard {
         self.shard
     }
 
     /// Doubles the shard count and drops the keys that now belong to another shard. Valid only for
     /// shard 0.
-    pub fn halve_shard(&mut self) {
+    pub(crate) fn halve_shard(&mut self) {
         self.shard.count *= 2;
         let share = self.shard;
         self.states.retain(|key, _| share.contains(*key));
@@ -170,7 +174,7 @@ impl ChangeCompactor {
     }
 
     /// Adds the next change set.
-    pub fn add_changes(&mut self, net: &NetChanges) {
+    pub(crate) fn add_changes(&mut self, net: &NetChanges) {
         if net.truncate {
             self.truncated = true;
             self.states.clear();
@@ -283,7 +287,7 @@ impl ChangeCompactor {
 
     /// Returns whether the copied row with this key is updated or deleted, without recording
     /// anything. For a keyless table, `key` is the whole row.
-    pub fn affects_key(&mut self, key: &[Option<&[u8]>]) -> bool {
+    pub(crate) fn affects_key(&mut self, key: &[Option<&[u8]>]) -> bool {
         let hash = self.hasher.hash_key(key.iter().copied());
         if !self.shard.contains(hash) {
             return false;
@@ -296,7 +300,7 @@ impl ChangeCompactor {
 
     /// Returns the action for a copied row. Call this once per row, because it counts the deletes
     /// of a keyless table.
-    pub fn action_for(&mut self, row: &[Option<&[u8]>]) -> CopiedRowAction {
+    pub(crate) fn action_for(&mut self, row: &[Option<&[u8]>]) -> CopiedRowAction {
         let hash = self.hasher.hash_row(row);
         if !self.shard.contains(hash) {
             return CopiedRowAction::Keep;
@@ -325,13 +329,13 @@ impl ChangeCompactor {
 
     /// Returns the number of required deletes that matched no copied row. Valid after all copied
     /// rows have been processed.
-    pub fn unmatched_deletes(&self) -> u64 {
+    pub(crate) fn unmatched_deletes(&self) -> u64 {
         let missing = { self.row_deltas.values() }.map(|(by, _)| (*by).min(0).unsigned_abs());
         if self.strict { missing.sum() } else { 0 }
     }
 
     /// Returns the rows to add to the copied rows.
-    pub fn into_inserted_rows(self) -> impl Iterator<Item = OwnedRow> {
+    pub(crate) fn into_inserted_rows(self) -> impl Iterator<Item = OwnedRow> {
         let keyed = self.states.into_values().filter_map(|now| match now {
             CompactedKeyState::Row(row) => Some(row),
             _ => None,

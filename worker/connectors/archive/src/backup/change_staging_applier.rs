@@ -63,7 +63,7 @@ struct StagedChangeObject {
 }
 
 /// The [`TargetApplier`] that stores CDC changes in an archive.
-pub struct ArchiveApplier {
+pub(crate) struct ArchiveApplier {
     records: BackupJobRecords,
     work: ApplierRequest,
     /// Engine of the source database.
@@ -101,7 +101,7 @@ async fn require_commit(records: &BackupJobRecords, no: u32) -> Result<ApplyComm
 }
 
 /// Returns all committed change files of an incremental backup.
-pub async fn committed_change_files(records: &BackupJobRecords) -> Result<ChangeFileSet> {
+pub(crate) async fn committed_change_files(records: &BackupJobRecords) -> Result<ChangeFileSet> {
     let mut all = ChangeFileSet::default();
     for no in 0..count_commits(records).await? {
         all.extend(require_commit(records, no).await?.journaled);
@@ -158,7 +158,7 @@ async fn count_commits(records: &BackupJobRecords) -> Result<u32> {
 }
 
 /// Returns the last committed checkpoint, or `None` if no changes have been applied.
-pub async fn read_checkpoint(records: &BackupJobRecords) -> Result<Option<Checkpoint>> {
+pub(crate) async fn read_checkpoint(records: &BackupJobRecords) -> Result<Option<Checkpoint>> {
     let last = match count_commits(records).await?.checked_sub(1) {
         Some(last) => read_commit(records, last).await?,
         None => None,
@@ -168,7 +168,7 @@ pub async fn read_checkpoint(records: &BackupJobRecords) -> Result<Option<Checkp
 }
 
 /// Calls `take` with each staged change set of `table`, in apply order.
-pub async fn for_each_staged_change(
+pub(crate) async fn for_each_staged_change(
     records: &BackupJobRecords,
     table: TableNo,
     mut take: impl FnMut(NetChanges) + Send,
@@ -195,7 +195,11 @@ pub async fn for_each_staged_change(
 }
 
 impl ArchiveApplier {
-    pub fn new(records: BackupJobRecords, work: ApplierRequest, engine: Engine) -> ArchiveApplier {
+    pub(crate) fn new(
+        records: BackupJobRecords,
+        work: ApplierRequest,
+        engine: Engine,
+    ) -> ArchiveApplier {
         ArchiveApplier {
             records,
             work,

@@ -24,7 +24,7 @@ use crate::store::object_operations::StoreFolder;
 
 const FOLDER: &str = "data/extension-data/";
 /// Path of the job record that lists the files.
-pub const RECORD_PATH: &str = "job/extension-data";
+pub(crate) const RECORD_PATH: &str = "job/extension-data";
 
 #[derive(Serialize, Deserialize)]
 struct IndexEntry {
@@ -39,7 +39,7 @@ struct StoredTable {
     files: VecDeque<(StoreFolder, StoredObject)>,
 }
 
-pub fn is_extension_file(file: &DataObject) -> bool {
+pub(crate) fn is_extension_file(file: &DataObject) -> bool {
     file.stored.path.starts_with(FOLDER)
 }
 
@@ -75,7 +75,7 @@ async fn read_index(link: Option<&ChainLink>) -> Result<Vec<StoredTable>> {
     })))
 }
 
-pub struct ArchivedExtensionData {
+pub(crate) struct ArchivedExtensionData {
     tables: Vec<StoredTable>,
     unread: VecDeque<(StoreFolder, StoredObject)>,
 }
@@ -83,7 +83,7 @@ pub struct ArchivedExtensionData {
 impl ArchivedExtensionData {
     /// A point within an incremental backup gets that backup's rows, or the previous rows of a table
     /// that was emptied.
-    pub async fn load(archive: &StoreFolder, name: &str) -> Result<ArchivedExtensionData> {
+    pub(crate) async fn load(archive: &StoreFolder, name: &str) -> Result<ArchivedExtensionData> {
         let BackupRef { backup, part } = BackupRef::parse(name);
         let chain = Box::pin(load_chain(archive, backup)).await?;
         let mut tables = read_index(chain.last()).await?;
@@ -133,14 +133,14 @@ impl ExtensionReader for ArchivedExtensionData {
 }
 
 /// Writes the files of one attempt. The first attempt that commits counts.
-pub struct ExtensionDataArchiver {
+pub(crate) struct ExtensionDataArchiver {
     records: BackupJobRecords,
     index: Vec<IndexEntry>,
     files: Vec<DataObject>,
 }
 
 impl ExtensionDataArchiver {
-    pub fn new(records: BackupJobRecords) -> ExtensionDataArchiver {
+    pub(crate) fn new(records: BackupJobRecords) -> ExtensionDataArchiver {
         ExtensionDataArchiver {
             records,
             index: Vec::new(),

@@ -33,7 +33,7 @@ use crate::store::schema_timeline::to_schema_file;
 
 /// Runs the resolve task of a backup job and returns the numbers of committed and aborted
 /// partitions. Idempotent.
-pub async fn finalize_backup(
+pub(crate) async fn finalize_backup(
     archive: &StoreFolder,
     folder: StoreFolder,
     work: &ResolveRequest,
@@ -198,7 +198,7 @@ fn missing_record_error(records: &BackupJobRecords, note: &str) -> Error {
 }
 
 /// Returns the merged files of a table that changed during the copy. Fails if no merge is recorded.
-pub async fn require_merged_files(
+pub(crate) async fn require_merged_files(
     records: &BackupJobRecords,
     table: &str,
 ) -> Result<Vec<DataObject>> {

@@ -53,11 +53,11 @@ struct IndexEntry {
 
 type Index = BTreeMap<u32, IndexEntry>;
 
-pub fn is_large_object_file(file: &DataObject) -> bool {
+pub(crate) fn is_large_object_file(file: &DataObject) -> bool {
     file.stored.path.starts_with(FOLDER)
 }
 
-pub fn files_of(link: &ChainLink) -> impl Iterator<Item = &StoredObject> {
+pub(crate) fn files_of(link: &ChainLink) -> impl Iterator<Item = &StoredObject> {
     let files = link.manifest.transactions.iter();
     files
         .filter(|file| is_large_object_file(file))
@@ -97,7 +97,7 @@ fn list(index: &Index, range: RangeInclusive<u32>) -> Vec<LargeObject> {
 }
 
 /// Returns the files of the job's last attempt, which read the newest snapshot.
-pub async fn finished_files(records: &BackupJobRecords) -> Result<Vec<DataObject>> {
+pub(crate) async fn finished_files(records: &BackupJobRecords) -> Result<Vec<DataObject>> {
     let last = records.0.list(RECORDS_FOLDER).await?.pop();
     let path = last.ok_or_else(|| damaged("is missing"))?.path;
     records
@@ -107,7 +107,7 @@ pub async fn finished_files(records: &BackupJobRecords) -> Result<Vec<DataObject
 }
 
 /// The large objects of a complete backup.
-pub struct ArchivedLargeObjects {
+pub(crate) struct ArchivedLargeObjects {
     pub chain: Vec<ChainLink>,
     /// Whether the recovery point lies between two backups that have different objects. The index
     /// then has those of both, in the later version.
@@ -117,7 +117,7 @@ pub struct ArchivedLargeObjects {
 }
 
 impl ArchivedLargeObjects {
-    pub async fn open(archive: &StoreFolder, name: &str) -> Result<ArchivedLargeObjects> {
+    pub(crate) async fn open(archive: &StoreFolder, name: &str) -> Result<ArchivedLargeObjects> {
         let BackupRef { backup, part } = BackupRef::parse(name);
         let chain = Box::pin(load_chain(archive, backup)).await?;
         let (mut index, mut is_undetermined) = (read_index(chain.last()).await?, false);
@@ -138,12 +138,12 @@ impl ArchivedLargeObjects {
         })
     }
 
-    pub fn list(&self, range: RangeInclusive<u32>) -> Vec<LargeObject> {
+    pub(crate) fn list(&self, range: RangeInclusive<u32>) -> Vec<LargeObject> {
         list(&self.index, range)
     }
 
     /// Implements `Connector::pieces`.
-    pub async fn read(&self, from: LargeObjectCursor) -> Result<Vec<LargeObjectChunk>> {
+    pub(crate) async fn read(&self, from: LargeObjectCursor) -> Result<Vec<LargeObjectChunk>> {
         let (mut chunks, mut size) = (Vec::new(), 0);
         for (&number, entry) in self.index.range(from.number..) {
             let mut end = 0u64;
@@ -191,7 +191,7 @@ impl ArchivedLargeObjects {
 }
 
 /// Writes the objects that differ from the parent backup's. Each attempt has its own files.
-pub struct LargeObjectArchiver {
+pub(crate) struct LargeObjectArchiver {
     records: BackupJobRecords,
     record_path: String,
     chain_position: usize,
@@ -201,7 +201,7 @@ pub struct LargeObjectArchiver {
 }
 
 impl LargeObjectArchiver {
-    pub async fn open(
+    pub(crate) async fn open(
         archive: &StoreFolder,
         records: BackupJobRecords,
         work: &DdlRequest,

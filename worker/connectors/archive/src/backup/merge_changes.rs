@@ -49,7 +49,7 @@ struct DataFileMerger {
 
 /// Records the table's current auto-increment value and merges its staged changes, unless there are
 /// none or they are already merged.
-pub async fn merge_table(
+pub(crate) async fn merge_table(
     records: BackupJobRecords,
     engine: Engine,
     no: TableNo,

@@ -38,7 +38,7 @@ enum ArchiveWriterState {
 }
 
 /// The [`TargetWriter`] that writes one partition as Parquet files.
-pub struct ArchivePartitionWriter {
+pub(crate) struct ArchivePartitionWriter {
     records: BackupJobRecords,
     txn: TxnId,
     plan: TablePlan,
@@ -55,7 +55,7 @@ pub struct ArchivePartitionWriter {
 }
 
 /// The file layout and digest columns needed to encode a table's rows.
-pub struct ParquetEncoding {
+pub(crate) struct ParquetEncoding {
     pub layout: Arc<ParquetLayout>,
     /// Digest settings per column, the same as for the partition digest.
     pub digest: Vec<DigestColumn>,
@@ -64,7 +64,7 @@ pub struct ParquetEncoding {
 impl ParquetEncoding {
     /// Builds the encoding for the data files of `table`, using the schema of the backup in
     /// progress.
-    pub async fn for_table(
+    pub(crate) async fn for_table(
         records: &BackupJobRecords,
         table: &TablePlan,
         engine: Engine,
@@ -93,7 +93,7 @@ impl ParquetEncoding {
 
 impl ParquetEncoding {
     /// Builds the encoding for the change files of `table`.
-    pub async fn for_changes(
+    pub(crate) async fn for_changes(
         records: &BackupJobRecords,
         table: &TablePlan,
         engine: Engine,
@@ -112,7 +112,7 @@ impl ParquetEncoding {
     }
 
     /// Builds the encoding for the transaction list of an incremental backup.
-    pub fn for_transactions() -> Result<ParquetEncoding> {
+    pub(crate) fn for_transactions() -> Result<ParquetEncoding> {
         let layout = ParquetLayout::for_transactions()?;
         Ok(ParquetEncoding {
             digest: text_digest_columns(layout.columns.len()),
@@ -129,7 +129,7 @@ fn text_digest_columns(count: usize) -> Vec<DigestColumn> {
 
 impl ArchivePartitionWriter {
     /// Creates a writer for one partition without accessing the store.
-    pub fn new(
+    pub(crate) fn new(
         records: BackupJobRecords,
         txn: TxnId,
         plan: TablePlan,
@@ -306,7 +306,7 @@ impl TargetWriter for ArchivePartitionWriter {
 }
 
 /// Stores encoded files under a common path prefix.
-pub struct FileUploader {
+pub(crate) struct FileUploader {
     records: BackupJobRecords,
     /// Path prefix, to which the file number is appended.
     path_prefix: String,
@@ -317,7 +317,7 @@ pub struct FileUploader {
 }
 
 impl FileUploader {
-    pub fn new(records: &BackupJobRecords, path: String) -> FileUploader {
+    pub(crate) fn new(records: &BackupJobRecords, path: String) -> FileUploader {
         FileUploader {
             records: records.clone(),
             path_prefix: path,
@@ -342,7 +342,7 @@ impl FileUploader {
 }
 
 /// Encodes and stores batches until `more` returns `None`. Returns the files written.
-pub fn encode_and_store(
+pub(crate) fn encode_and_store(
     encoding: &ParquetEncoding,
     uploader: &FileUploader,
     mut more: impl FnMut() -> Option<RowBatch>,

@@ -12,12 +12,12 @@ use crate::store::schema_file::BackupSchema;
 
 /// Maximum number of backups cached per process. Without the cache, every partition would reload
 /// the metadata.
-pub const CACHED_BACKUPS_MAX: usize = 8;
+pub(crate) const CACHED_BACKUPS_MAX: usize = 8;
 /// Schemas of backups in progress, keyed by SHA-256 checksum.
 static SCHEMA_CACHE: Mutex<BTreeMap<String, Arc<BackupSchema>>> = Mutex::new(BTreeMap::new());
 
 /// Returns the schema of the backup in `folder`, or `None` if that backup is not in progress.
-pub async fn in_progress_schema(folder: &StoreFolder) -> Result<Option<Arc<BackupSchema>>> {
+pub(crate) async fn in_progress_schema(folder: &StoreFolder) -> Result<Option<Arc<BackupSchema>>> {
     match BackupJobRecords(folder.clone()).start_record().await? {
         Some(opened) => load_schema(folder, opened).await.map(Some),
         None => Ok(None),
@@ -25,7 +25,7 @@ pub async fn in_progress_schema(folder: &StoreFolder) -> Result<Option<Arc<Backu
 }
 
 /// Loads the schema file that the start record `opened` refers to, using the cache.
-pub async fn load_schema(
+pub(crate) async fn load_schema(
     folder: &StoreFolder,
     opened: BackupStartRecord,
 ) -> Result<Arc<BackupSchema>> {
@@ -45,6 +45,6 @@ pub async fn load_schema(
 }
 
 /// Deletes all job records in `folder`.
-pub async fn delete_job_records(folder: &StoreFolder) -> Result<()> {
+pub(crate) async fn delete_job_records(folder: &StoreFolder) -> Result<()> {
     folder.within(JOB_RECORDS_PREFIX).clear().await
 }

@@ -7,7 +7,7 @@ use common::row::batch::RowBatch;
 
 const NULL_LENGTH: u32 = u32::MAX;
 
-pub fn encode_changes(changes: &NetChanges, out: &mut Vec<u8>) {
+pub(crate) fn encode_changes(changes: &NetChanges, out: &mut Vec<u8>) {
     write_u32(out, changes.table.0);
     out.push(u8::from(changes.truncate));
     out.push(u8::from(changes.strict));
@@ -51,7 +51,7 @@ fn write_batch(out: &mut Vec<u8>, batch: &RowBatch) {
 }
 
 /// Decodes one change set and advances `rest`. Returns `None` if the input is truncated or invalid.
-pub fn decode_changes(rest: &mut &[u8]) -> Option<NetChanges> {
+pub(crate) fn decode_changes(rest: &mut &[u8]) -> Option<NetChanges> {
     let table = TableNo(take_u32(rest)?);
     let (truncate, strict) = (take_flag(rest)?, take_flag(rest)?);
     let (deletes, inserts) = (take_batch(rest)?, take_batch(rest)?);

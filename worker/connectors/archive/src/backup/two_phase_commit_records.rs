@@ -37,22 +37,22 @@ use crate::error::unless_denied;
 use crate::store::object_operations::{ObjectCreateOutcome, StoreFolder};
 
 /// Folder within a backup that holds the job records.
-pub const JOB_RECORDS_PREFIX: &str = "job";
+pub(crate) const JOB_RECORDS_PREFIX: &str = "job";
 const OPEN_RECORD_PATH: &str = "job/open";
 /// Path of the encrypted record of the source's schema objects as of the end of the job.
-pub const SCHEMA_OBJECTS_PATH: &str = "job/final-objects";
+pub(crate) const SCHEMA_OBJECTS_PATH: &str = "job/final-objects";
 /// Path of the same record, unencrypted, in a backup that an older version started.
-pub const PLAIN_OBJECTS_PATH: &str = "job/objects";
+pub(crate) const PLAIN_OBJECTS_PATH: &str = "job/objects";
 /// Path of the encrypted record of the source's accounts, owners and privileges.
-pub const ACCOUNTS_PATH: &str = "job/accounts";
+pub(crate) const ACCOUNTS_PATH: &str = "job/accounts";
 /// Path of the encrypted record of the source's locale.
-pub const LOCALE_PATH: &str = "job/locale";
+pub(crate) const LOCALE_PATH: &str = "job/locale";
 /// Maximum number of job records read concurrently.
 const CONCURRENT_READS: usize = 16;
 
 /// The `job/open` record, which marks a backup as in progress.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BackupStartRecord {
+pub(crate) struct BackupStartRecord {
     pub schema: StoredObject,
     pub began: ArchiveTimestamp,
     /// Name of the parent backup, or `None` for a full backup.
@@ -71,7 +71,7 @@ pub struct BackupStartRecord {
 
 /// The data files and row digest that one epoch wrote for a partition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PartitionFilesRecord {
+pub(crate) struct PartitionFilesRecord {
     /// The table's folder.
     pub table: String,
     pub loaded: LoadSummary,
@@ -91,7 +91,7 @@ enum EpochOutcome {
 
 /// Access to the job records in a backup's folder.
 #[derive(Clone)]
-pub struct BackupJobRecords(pub StoreFolder);
+pub(crate) struct BackupJobRecords(pub StoreFolder);
 
 fn prepared_path(partition: PartitionNo, epoch: Epoch) -> String {
     format!(
@@ -134,13 +134,13 @@ impl BackupJobRecords {
     }
 
     /// Reads the record at `path`, or returns `None` if it does not exist.
-    pub async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<Option<T>> {
+    pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<Option<T>> {
         let text = self.0.get(path).await?;
         text.map(|text| self.parse_record(path, &text)).transpose()
     }
 
     /// Creates a record at `path` unless one already exists.
-    pub async fn put_if_absent<T: Serialize>(
+    pub(crate) async fn put_if_absent<T: Serialize>(
         &self,
         path: &str,
         note: &T,
@@ -150,14 +150,14 @@ impl BackupJobRecords {
 
     /// Like [`Self::put_if_absent`], for a record that must be encrypted if the archive is. Ciphertext
     /// differs between attempts, so the record at `path` only names the file that holds it.
-    pub async fn put_encrypted<T: Serialize>(&self, path: &str, note: &T) -> Result<()> {
+    pub(crate) async fn put_encrypted<T: Serialize>(&self, path: &str, note: &T) -> Result<()> {
         let file = format!("{path}-{}.json", random_lock_id());
         let stored = self.0.write(&file, serialize_record(note)?).await?;
         self.put_if_absent(path, &stored).await.map(drop)
     }
 
     /// Reads a record written by [`Self::put_encrypted`].
-    pub async fn get_encrypted<T: DeserializeOwned>(&self, path: &str) -> Result<Option<T>> {
+    pub(crate) async fn get_encrypted<T: DeserializeOwned>(&self, path: &str) -> Result<Option<T>> {
         let Some(stored) = self.get::<StoredObject>(path).await? else {
             return Ok(None);
         };
@@ -167,22 +167,26 @@ impl BackupJobRecords {
 
     /// Returns the files of `table` after CDC changes were merged, or `None` if no merge is
     /// recorded.
-    pub async fn merged_files(&self, table: &str) -> Result<Option<Vec<DataObject>>> {
+    pub(crate) async fn merged_files(&self, table: &str) -> Result<Option<Vec<DataObject>>> {
         self.get(&merged_path(table)).await
     }
 
-    pub async fn record_merged_files(&self, table: &str, objects: &[DataObject]) -> Result<()> {
+    pub(crate) async fn record_merged_files(
+        &self,
+        table: &str,
+        objects: &[DataObject],
+    ) -> Result<()> {
         self.put_if_absent(&merged_path(table), &objects)
             .await
             .map(drop)
     }
 
     /// Returns the next auto-increment value of `table`, if one was recorded after the copy.
-    pub async fn next_value(&self, table: &str) -> Result<Option<u64>> {
+    pub(crate) async fn next_value(&self, table: &str) -> Result<Option<u64>> {
         self.get(&next_value_path(table)).await
     }
 
-    pub async fn record_next_value(&self, table: &str, value: u64) -> Result<()> {
+    pub(crate) async fn record_next_value(&self, table: &str, value: u64) -> Result<()> {
         self.put_if_absent(&next_value_path(table), &value)
             .await
             .map(drop)
@@ -190,13 +194,13 @@ impl BackupJobRecords {
 
     /// Returns the record written by the job's create task, or `None` if the backup is not in
     /// progress.
-    pub async fn start_record(&self) -> Result<Option<BackupStartRecord>> {
+    pub(crate) async fn start_record(&self) -> Result<Option<BackupStartRecord>> {
         self.get(OPEN_RECORD_PATH).await
     }
 
     /// Returns the start record, or an error if the backup is no longer in progress and must not be
     /// written to.
-    pub async fn require_in_progress(&self) -> Result<BackupStartRecord> {
+    pub(crate) async fn require_in_progress(&self) -> Result<BackupStartRecord> {
         self.start_record().await?.ok_or_else(|| {
             let what = format!(
                 "backup {} is no longer in progress: it was pruned or deleted, or its job has \
@@ -208,7 +212,7 @@ impl BackupJobRecords {
     }
 
     /// Writes the start record unless it already exists.
-    pub async fn record_start(&self, opened: &BackupStartRecord) -> Result<()> {
+    pub(crate) async fn record_start(&self, opened: &BackupStartRecord) -> Result<()> {
         self.0
             .create(OPEN_RECORD_PATH, serialize_record(opened)?)
             .await
@@ -249,7 +253,7 @@ impl BackupJobRecords {
 
     /// Ends every epoch before `epoch` by committing `decided` and aborting the others. Returns the
     /// committed epoch, if any.
-    pub async fn end_epochs_before(
+    pub(crate) async fn end_epochs_before(
         &self,
         partition: PartitionNo,
         epoch: Epoch,
@@ -285,7 +289,7 @@ impl BackupJobRecords {
 
     /// Records the files that `epoch` wrote. Returns a fencing error if the epoch has already
     /// ended.
-    pub async fn prepare(
+    pub(crate) async fn prepare(
         &self,
         partition: PartitionNo,
         epoch: Epoch,
@@ -304,7 +308,7 @@ impl BackupJobRecords {
     }
 
     /// Commits a prepared epoch, which makes its files part of the backup. Idempotent.
-    pub async fn commit(&self, partition: PartitionNo, epoch: Epoch) -> Result<()> {
+    pub(crate) async fn commit(&self, partition: PartitionNo, epoch: Epoch) -> Result<()> {
         let record: Option<PartitionFilesRecord> =
             self.get(&prepared_path(partition, epoch)).await?;
         let ended = match record {
@@ -330,7 +334,7 @@ impl BackupJobRecords {
 
     /// Aborts an epoch, or returns `false` if it is already committed. All earlier epochs must have
     /// ended.
-    pub async fn abort(&self, partition: PartitionNo, epoch: Epoch) -> Result<bool> {
+    pub(crate) async fn abort(&self, partition: PartitionNo, epoch: Epoch) -> Result<bool> {
         Ok(self
             .record_outcome(partition, epoch, EpochOutcome::GivenUp)
             .await?
@@ -338,7 +342,7 @@ impl BackupJobRecords {
     }
 
     /// Deletes the data files of an aborted epoch.
-    pub async fn delete_aborted_files(
+    pub(crate) async fn delete_aborted_files(
         &self,
         table: &str,
         partition: PartitionNo,
@@ -348,7 +352,7 @@ impl BackupJobRecords {
     }
 
     /// Takes committed epochs out of the backup, so that their partitions can be written again.
-    pub async fn discard(&self, table: &str, units: &[(PartitionNo, Epoch)]) -> Result<()> {
+    pub(crate) async fn discard(&self, table: &str, units: &[(PartitionNo, Epoch)]) -> Result<()> {
         self.require_in_progress().await?;
         for (partition, epoch) in units {
             self.put_if_absent(&discarded_path(*partition, *epoch), &true)
@@ -373,7 +377,9 @@ impl BackupJobRecords {
     }
 
     /// Returns the record of every committed partition.
-    pub async fn committed_partitions(&self) -> Result<Vec<(PartitionNo, PartitionFilesRecord)>> {
+    pub(crate) async fn committed_partitions(
+        &self,
+    ) -> Result<Vec<(PartitionNo, PartitionFilesRecord)>> {
         let entries = self.0.list(JOB_RECORDS_PREFIX).await?;
         let discarded: BTreeSet<_> = entries
             .iter()
@@ -387,7 +393,7 @@ impl BackupJobRecords {
     }
 
     /// Returns the records of the committed partitions that have files in the folder of `table`.
-    pub async fn committed_for_table(
+    pub(crate) async fn committed_for_table(
         &self,
         table: &str,
     ) -> Result<Vec<(PartitionNo, PartitionFilesRecord)>> {
@@ -403,7 +409,7 @@ impl BackupJobRecords {
     }
 
     /// Returns the highest partition number that has data files, if any.
-    pub async fn last_written_partition(&self) -> Result<Option<PartitionNo>> {
+    pub(crate) async fn last_written_partition(&self) -> Result<Option<PartitionNo>> {
         let entries = self.0.list("data").await?;
         let units = entries
             .iter()
@@ -433,7 +439,7 @@ impl BackupJobRecords {
 
 /// Returns the path prefix of the data files that `epoch` writes for a partition. The caller
 /// appends the file number.
-pub fn data_path_prefix(table: &str, partition: PartitionNo, epoch: Epoch) -> String {
+pub(crate) fn data_path_prefix(table: &str, partition: PartitionNo, epoch: Epoch) -> String {
     format!("data/{table}/{:05}-e{}", partition.0, epoch.0)
 }
 

@@ -25,7 +25,7 @@ use crate::backup::two_phase_commit_records::BackupJobRecords;
 use crate::store::schema_file;
 
 /// Folder within a backup that holds the change files.
-pub const CHANGES_PREFIX: &str = "changes";
+pub(crate) const CHANGES_PREFIX: &str = "changes";
 /// Subfolder for the transaction list. It cannot collide with a table's folder, whose name ends
 /// with a hash.
 const TRANSACTIONS_FOLDER: &str = "transactions";
@@ -34,7 +34,7 @@ const FLUSH_BYTES: usize = 16 << 20;
 
 /// The change files and transaction list files written for an incremental backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ChangeFileSet {
+pub(crate) struct ChangeFileSet {
     pub tables: BTreeMap<TableNo, Vec<DataObject>>,
     pub transactions: Vec<DataObject>,
     /// Number of transactions so far, which is also the number of the next one.
@@ -43,7 +43,7 @@ pub struct ChangeFileSet {
 
 impl ChangeFileSet {
     /// Appends the files of a later commit.
-    pub fn extend(&mut self, later: ChangeFileSet) {
+    pub(crate) fn extend(&mut self, later: ChangeFileSet) {
         for (no, objects) in later.tables {
             self.tables.entry(no).or_default().extend(objects);
         }
@@ -53,7 +53,7 @@ impl ChangeFileSet {
 }
 
 /// Buffers source transactions and writes them to the change files of an incremental backup.
-pub struct ChangeFileWriter {
+pub(crate) struct ChangeFileWriter {
     records: BackupJobRecords,
     engine: Engine,
     plans: Vec<TablePlan>,
@@ -175,7 +175,7 @@ impl ChangeFileTable {
 
 impl ChangeFileWriter {
     /// Opens a writer that continues after the committed transactions, at number `next`.
-    pub async fn open(
+    pub(crate) async fn open(
         records: &BackupJobRecords,
         engine: Engine,
         work: &ApplierRequest,
@@ -228,7 +228,7 @@ impl ChangeFileWriter {
     }
 
     /// Adds changes to the current transaction, and flushes if the buffer is full.
-    pub async fn push_changes(&mut self, net: &NetChanges) -> Result<()> {
+    pub(crate) async fn push_changes(&mut self, net: &NetChanges) -> Result<()> {
         if net.is_empty() {
             return Ok(());
         }
@@ -248,7 +248,7 @@ impl ChangeFileWriter {
     }
 
     /// Ends the current transaction and adds it to the transaction list, unless it had no changes.
-    pub fn end_transaction(&mut self, position: &Position, at: Millis) {
+    pub(crate) fn end_transaction(&mut self, position: &Position, at: Millis) {
         if !std::mem::take(&mut self.has_changes) {
             return;
         }
@@ -301,7 +301,7 @@ impl ChangeFileWriter {
     }
 
     /// Flushes the buffers and returns the files written since the last commit.
-    pub async fn commit(&mut self) -> Result<ChangeFileSet> {
+    pub(crate) async fn commit(&mut self) -> Result<ChangeFileSet> {
         self.flush().await?;
         let mut stored = std::mem::take(&mut self.uncommitted_files);
         (stored.next, self.committed_count) = (self.transaction_no, self.transaction_no);
@@ -309,7 +309,7 @@ impl ChangeFileWriter {
     }
 
     /// Discards everything added since the last commit.
-    pub fn rollback(&mut self) {
+    pub(crate) fn rollback(&mut self) {
         for table in self.tables.values_mut() {
             table.buffer.batches.clear();
         }

@@ -40,7 +40,7 @@ const UNLINK_ORIGIN_SQL: &str =
     "DELETE FROM successors WHERE of = (SELECT of FROM now WHERE key = ?1)";
 
 /// The new value of a cell: `None` if unchanged since the full backup, `Some(None)` for NULL.
-pub type CellOverride = Option<Option<Vec<u8>>>;
+pub(crate) type CellOverride = Option<Option<Vec<u8>>>;
 
 /// The stored state of a key: row count, hash of the original key, and packed cells.
 type StoredKeyState = (i64, Option<[u8; 16]>, Option<Vec<u8>>);
@@ -59,10 +59,10 @@ impl From<rusqlite::Error> for ChangeLoadError {
 
 /// A page of inserted rows with their duplicate counts, and the key hash at which the next page
 /// starts, if any.
-pub type InsertedRowsPage = (Vec<(i64, Vec<CellOverride>)>, Option<u128>);
+pub(crate) type InsertedRowsPage = (Vec<(i64, Vec<CellOverride>)>, Option<u128>);
 
 /// Builds an [`ChainNetChanges`] from change records supplied in apply order.
-pub struct ChainNetChangesBuilder {
+pub(crate) struct ChainNetChangesBuilder {
     db: Connection,
     identity: ArchivedRowIdentity,
     /// The names by which the next change records list unchanged columns.
@@ -78,7 +78,7 @@ pub struct ChainNetChangesBuilder {
 
 /// The columns that identify a row of an archived table.
 #[derive(Clone)]
-pub struct ArchivedRowIdentity {
+pub(crate) struct ArchivedRowIdentity {
     /// Table name for error messages.
     table: String,
     digest: Vec<DigestColumn>,
@@ -90,7 +90,7 @@ pub struct ArchivedRowIdentity {
 }
 
 /// The net effect of a chain's incremental backups on one table.
-pub struct ChainNetChanges {
+pub(crate) struct ChainNetChanges {
     db: Mutex<Connection>,
     pub identity: ArchivedRowIdentity,
     pub truncated: bool,
@@ -100,7 +100,7 @@ pub struct ChainNetChanges {
 
 /// The effect of incremental backups on one row of the full backup.
 #[derive(Debug, PartialEq, Eq)]
-pub enum BaseRowAction {
+pub(crate) enum BaseRowAction {
     Delete,
     /// Keep the row, but replace these cells.
     Update(Vec<CellOverride>),
@@ -136,7 +136,7 @@ impl ChangedKeyFilter {
 
 impl ArchivedRowIdentity {
     /// Determines the identifying columns of `table`, whose cells are stored in `form`.
-    pub fn new(table: &TableSchema, form: CellForm) -> ArchivedRowIdentity {
+    pub(crate) fn new(table: &TableSchema, form: CellForm) -> ArchivedRowIdentity {
         let digested = table.columns.iter();
         let digested = digested.map(|column| DigestColumn::new(&column.canonical, form));
         // An archive stores generated columns like any other, so they can be part of the key.
@@ -168,7 +168,7 @@ impl ArchivedRowIdentity {
         }
     }
 
-    pub fn hasher(&self) -> RowKeyHasher {
+    pub(crate) fn hasher(&self) -> RowKeyHasher {
         RowKeyHasher::new(self.digest.clone(), self.key.clone())
     }
 
@@ -236,7 +236,7 @@ fn hash_bytes(hash: u128) -> [u8; 16] {
 
 impl ChainNetChangesBuilder {
     /// Creates a builder sized for approximately `changes` change records.
-    pub fn new(
+    pub(crate) fn new(
         table: &TableSchema,
         form: CellForm,
         changes: u64,
@@ -262,7 +262,7 @@ impl ChainNetChangesBuilder {
 
     /// Adds records from a change file, limited to the first `until` transactions. Returns `false`
     /// once that limit is reached.
-    pub fn add_batch(&mut self, batch: &RowBatch, until: Option<u64>) -> Result<bool> {
+    pub(crate) fn add_batch(&mut self, batch: &RowBatch, until: Option<u64>) -> Result<bool> {
         for row in iter_rows(batch) {
             let no = row[0].and_then(|no| std::str::from_utf8(no).ok()?.parse::<u64>().ok());
             if until.is_some_and(|until| no.is_none_or(|no| no >= until)) {
@@ -415,7 +415,7 @@ impl ChainNetChangesBuilder {
         self.set_state(to, copies, origin, Some(&now))
     }
 
-    pub fn finish(self) -> Result<ChainNetChanges> {
+    pub(crate) fn finish(self) -> Result<ChainNetChanges> {
         let finished = self.db.execute_batch(FINISH_SQL);
         finished.map_err(|error| self.identity.to_error(error.into()))?;
         Ok(ChainNetChanges {
@@ -435,7 +435,7 @@ impl ChainNetChanges {
 
     /// Returns the index and action of each entry in `keys` whose row is deleted or updated. For a
     /// keyless table, the counter tracks the duplicates already deleted.
-    pub fn row_actions(
+    pub(crate) fn row_actions(
         &self,
         keys: &[u128],
         deleted: &mut KeylessDeleteCounter,
@@ -484,7 +484,7 @@ impl ChainNetChanges {
     }
 
     /// Returns one page of the inserted rows whose key hashes are in `from..=last`.
-    pub fn inserted_rows(&self, from: u128, last: u128) -> Result<InsertedRowsPage> {
+    pub(crate) fn inserted_rows(&self, from: u128, last: u128) -> Result<InsertedRowsPage> {
         let found = self.query_inserted_rows(from, last);
         found.map_err(|error| self.identity.to_error(error.into()))
     }
@@ -510,7 +510,7 @@ impl ChainNetChanges {
     }
 
     /// Checks that every delete in a keyless table matched a row of the full backup.
-    pub fn check_deletes_matched(&self, deleted: &KeylessDeleteCounter) -> Result<()> {
+    pub(crate) fn check_deletes_matched(&self, deleted: &KeylessDeleteCounter) -> Result<()> {
         if !self.identity.keyless {
             return Ok(());
         }
@@ -539,12 +539,12 @@ const INCREMENT_COUNT_SQL: &str = "INSERT INTO gone VALUES (?1, 1) ON CONFLICT (
 /// distinct and deleted, so the counts are kept in a temporary SQLite database, created on the
 /// first delete.
 #[derive(Default)]
-pub struct KeylessDeleteCounter(Option<Connection>);
+pub(crate) struct KeylessDeleteCounter(Option<Connection>);
 
 impl KeylessDeleteCounter {
     /// Counts one more deleted duplicate of `row` and returns `true`, unless `limit` have already
     /// been deleted.
-    pub fn try_delete(&mut self, row: [u8; 16], limit: i64) -> rusqlite::Result<bool> {
+    pub(crate) fn try_delete(&mut self, row: [u8; 16], limit: i64) -> rusqlite::Result<bool> {
         if limit <= 0 {
             return Ok(false);
         }
@@ -563,7 +563,7 @@ impl KeylessDeleteCounter {
     }
 
     /// Returns the total number of deleted rows.
-    pub fn total(&self) -> rusqlite::Result<i64> {
+    pub(crate) fn total(&self) -> rusqlite::Result<i64> {
         let sql = "SELECT coalesce(sum(copies), 0) FROM gone";
         let db = self.0.as_ref();
         db.map_or(Ok(0), |db| db.query_row(sql, [], |row| row.get(0)))

@@ -33,7 +33,7 @@ pub(super) fn open_archive(endpoint: &Endpoint, secrets: &Secrets) -> Result<Sto
 
 /// Fails if the archive holds backups of a different database. Mixing databases would make the
 /// latest backup, point-in-time restores and `prune` ambiguous.
-pub async fn check_database(archive: &StoreFolder, source: &str) -> Result<()> {
+pub(crate) async fn check_database(archive: &StoreFolder, source: &str) -> Result<()> {
     let (Some(database), Some(other)) = (
         archive::url_database_name(source),
         backup_catalog::source_database(archive).await?,
@@ -83,7 +83,10 @@ pub fn manifest_end_position(manifest: &Manifest) -> Option<StartPosition> {
 
 /// Sets an incremental backup's start position to its parent's end position and checks that the two
 /// backups match. Returns the manifest of a full backup unchanged.
-pub async fn link_to_parent(folder: &StoreFolder, mut manifest: Manifest) -> Result<Manifest> {
+pub(crate) async fn link_to_parent(
+    folder: &StoreFolder,
+    mut manifest: Manifest,
+) -> Result<Manifest> {
     let Some(name) = &manifest.parent else {
         return Ok(manifest);
     };
@@ -111,7 +114,7 @@ pub async fn link_to_parent(folder: &StoreFolder, mut manifest: Manifest) -> Res
 }
 
 /// Returns the folder that holds the copies of the tables that are outdated in the backup `parent`.
-pub fn copies_folder(archive: &StoreFolder, parent: &str) -> StoreFolder {
+pub(crate) fn copies_folder(archive: &StoreFolder, parent: &str) -> StoreFolder {
     backup_catalog::backup_folder(archive, parent).within(COPIES_FOLDER)
 }
 
@@ -301,7 +304,7 @@ pub fn stored_layout_difference(
 }
 
 /// Like [`stored_layout_difference`], for definitions of any engine.
-pub fn layout_difference(old: &TableSchema, new: &TableSchema) -> Option<String> {
+pub(crate) fn layout_difference(old: &TableSchema, new: &TableSchema) -> Option<String> {
     let [old, new] = [old, new].map(|table| TableSchema {
         native_ddl: None,
         ..table.clone()

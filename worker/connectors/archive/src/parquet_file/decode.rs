@@ -24,7 +24,7 @@ const FIRST_READ_ROWS: usize = 16;
 const READ_ROWS_MAX: usize = 8 << 10;
 
 /// The columns to read from a Parquet file and the cell form to return.
-pub struct ParquetProjection {
+pub(crate) struct ParquetProjection {
     pub form: CellForm,
     /// Indexes of the columns in the file layout, in output order.
     pub columns: Vec<usize>,
@@ -44,7 +44,7 @@ impl From<ParquetError> for ParquetDecodeError {
 
 /// Decodes a file and passes each batch to `take`, which returns `false` to stop early. Returns the
 /// number of rows read.
-pub fn decode_file(
+pub(crate) fn decode_file(
     layout: &ParquetLayout,
     projection: &ParquetProjection,
     path: &str,
@@ -65,7 +65,7 @@ pub fn decode_file(
 
 /// Returns a lower bound on the decoded size of the largest row in a file, in bytes, or 0 if the
 /// file is unreadable.
-pub fn estimate_largest_row(data: &Bytes) -> usize {
+pub(crate) fn estimate_largest_row(data: &Bytes) -> usize {
     let Ok(file) = SerializedFileReader::new(data.clone()) else {
         return 0;
     };
@@ -84,7 +84,7 @@ pub fn estimate_largest_row(data: &Bytes) -> usize {
 }
 
 /// Converts a cell of the column at index `index` from its stored form to `form`.
-pub fn convert_cell(
+pub(crate) fn convert_cell(
     layout: &ParquetLayout,
     (index, form): (usize, CellForm),
     text: &[u8],

@@ -21,7 +21,7 @@ use super::unrepresentable_values::ExactCells;
 use super::value_conversion::{ParquetCodec, ParquetValue};
 
 /// Target uncompressed size of a row group, which bounds the memory use of readers and writers.
-pub const ROW_GROUP_BYTES: usize = 8 << 20;
+pub(crate) const ROW_GROUP_BYTES: usize = 8 << 20;
 /// Target maximum size of a file, which stays in memory until it is stored. An oversized row group
 /// can exceed it.
 const FILE_BYTES: usize = 16 << 20;
@@ -37,7 +37,7 @@ const FOOTER_BYTES: usize = 64 << 10;
 const FIXED_BYTES: usize = 16;
 
 /// An encoded Parquet file in memory.
-pub struct EncodedFile {
+pub(crate) struct EncodedFile {
     pub data: Bytes,
     pub rows: u64,
     /// Number of cells stored in the `_exact` column.
@@ -46,7 +46,7 @@ pub struct EncodedFile {
 
 /// Encodes `first` and further batches from `more` into one file. Stops when `more` returns `None`
 /// or the file is full.
-pub fn encode_file(
+pub(crate) fn encode_file(
     layout: &Arc<ParquetLayout>,
     first: RowBatch,
     more: &mut dyn FnMut() -> Option<RowBatch>,

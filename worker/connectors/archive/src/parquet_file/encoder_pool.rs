@@ -11,7 +11,9 @@ type EncoderTask = Box<dyn FnOnce() + Send>;
 
 /// Runs `work` on the pool and blocks until it finishes. Returns `None` if it panicked. Each caller
 /// submits one task at a time, which bounds the queue.
-pub fn run_on_pool<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+pub(crate) fn run_on_pool<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Option<T> {
     let (done, result) = sync_channel(1);
     let work = Box::new(move || {
         // The send cannot fail, because the caller is waiting for the result.

@@ -36,14 +36,14 @@ use crate::source_format_lookup::engine_formats;
 const EXACT_COLUMN: &str = "_exact";
 
 /// Number of metadata columns that precede the table's columns in a change file.
-pub const CHANGE_COLUMNS: usize = 3;
+pub(crate) const CHANGE_COLUMNS: usize = 3;
 const UINT64: ParquetCodec = ParquetCodec::Int {
     bits: 64,
     unsigned: true,
 };
 
 /// The columns, Parquet schema and writer settings for the files of one table.
-pub struct ParquetLayout {
+pub(crate) struct ParquetLayout {
     /// Table name for error messages.
     pub table: String,
     pub columns: Vec<ParquetColumn>,
@@ -55,7 +55,7 @@ pub struct ParquetLayout {
 }
 
 /// A column's Parquet type and the source engine's text format for its values.
-pub struct ParquetColumn {
+pub(crate) struct ParquetColumn {
     pub name: String,
     pub codec: ParquetCodec,
     pub value_format: Box<dyn ValueFormat>,
@@ -80,7 +80,7 @@ impl ParquetColumn {
 impl ParquetLayout {
     /// Builds the layout of a table's data files, including generated columns. `objects` holds the
     /// schema objects of its database.
-    pub fn new(
+    pub(crate) fn new(
         table: &TableSchema,
         form: CellForm,
         engine: Engine,
@@ -94,7 +94,7 @@ impl ParquetLayout {
     }
 
     /// Builds the layout of a table's change files.
-    pub fn for_changes(
+    pub(crate) fn for_changes(
         table: &TableSchema,
         form: CellForm,
         engine: Engine,
@@ -120,7 +120,7 @@ impl ParquetLayout {
 
     /// Builds the layout of the transaction list: number, source commit time, and end position both
     /// in the server's notation and as sortable numbers. All cells are canonical.
-    pub fn for_transactions() -> Result<ParquetLayout> {
+    pub(crate) fn for_transactions() -> Result<ParquetLayout> {
         let timestamp = ParquetCodec::Timestamp {
             fraction: 3,
             zoned: true,
@@ -216,7 +216,7 @@ fn base_properties() -> Parquet<WriterPropertiesBuilder> {
 
 /// Returns writer settings that keep at most three copies of a huge row in memory. A dictionary,
 /// statistics, or a page flushed before the column is closed would each add another copy.
-pub fn low_memory_properties() -> Parquet<WriterPropertiesPtr> {
+pub(crate) fn low_memory_properties() -> Parquet<WriterPropertiesPtr> {
     let properties = base_properties()?
         .set_encoding(Encoding::PLAIN)
         .set_dictionary_enabled(false)

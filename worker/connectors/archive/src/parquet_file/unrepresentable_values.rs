@@ -6,14 +6,14 @@ use serde_json::{Map, Value};
 
 /// The cells of one row that are stored verbatim in the `_exact` column.
 #[derive(Debug, Default)]
-pub struct ExactCells(Map<String, Value>);
+pub(super) struct ExactCells(Map<String, Value>);
 
 impl ExactCells {
-    pub fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    pub fn insert(&mut self, column: &str, cell: &[u8]) {
+    pub(super) fn insert(&mut self, column: &str, cell: &[u8]) {
         let value = match std::str::from_utf8(cell) {
             Ok(text) => Value::from(text),
             Err(_) => serde_json::json!({ "hex": hex::encode(cell) }),
@@ -22,18 +22,18 @@ impl ExactCells {
     }
 
     /// Appends the cells to `out` as a JSON object and clears `self`.
-    pub fn drain_into(&mut self, out: &mut Vec<u8>) {
+    pub(crate) fn drain_into(&mut self, out: &mut Vec<u8>) {
         let text = Value::Object(std::mem::take(&mut self.0)).to_string();
         out.extend_from_slice(text.as_bytes());
     }
 
     /// Parses a value of the `_exact` column. Returns `None` if it is not a JSON object.
-    pub fn parse(text: &[u8]) -> Option<ExactCells> {
+    pub(super) fn parse(text: &[u8]) -> Option<ExactCells> {
         serde_json::from_slice(text).ok().map(ExactCells)
     }
 
     /// Returns the cell stored for `column`, if any.
-    pub fn cell(&self, column: &str) -> Option<Vec<u8>> {
+    pub(super) fn cell(&self, column: &str) -> Option<Vec<u8>> {
         match self.0.get(column)? {
             Value::String(text) => Some(text.as_bytes().to_vec()),
             Value::Object(binary) => hex::decode(binary.get("hex")?.as_str()?).ok(),

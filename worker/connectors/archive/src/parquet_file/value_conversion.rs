@@ -23,7 +23,7 @@ const DECIMAL_PRECISION_MAX: u16 = 38;
 
 /// The representation of a column's values in Parquet.
 #[derive(Clone, Debug, PartialEq)]
-pub enum ParquetCodec {
+pub(crate) enum ParquetCodec {
     Bool,
     Int {
         bits: u8,
@@ -63,7 +63,7 @@ pub enum ParquetCodec {
 
 /// A value of a Parquet physical type.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum ParquetValue<'a> {
+pub(crate) enum ParquetValue<'a> {
     Bool(bool),
     Int32(i32),
     Int64(i64),
@@ -74,7 +74,7 @@ pub enum ParquetValue<'a> {
 }
 
 impl ParquetCodec {
-    pub fn for_column(column: &Column, dialect: &dyn Dialect) -> ParquetCodec {
+    pub(crate) fn for_column(column: &Column, dialect: &dyn Dialect) -> ParquetCodec {
         use CanonicalType as T;
         match &column.canonical {
             T::Bool => ParquetCodec::Bool,
@@ -126,7 +126,7 @@ impl ParquetCodec {
     }
 
     /// Returns whether cells of this type can contain arbitrary characters.
-    pub fn is_free_form(&self) -> bool {
+    pub(crate) fn is_free_form(&self) -> bool {
         matches!(
             self,
             ParquetCodec::Text | ParquetCodec::Json | ParquetCodec::Bytes | ParquetCodec::Dynamic
@@ -136,7 +136,7 @@ impl ParquetCodec {
     /// Parses a canonical cell. Returns `None` if no value of this type reproduces the cell. The
     /// result may borrow the scratch buffer `scratch`.
     #[inline(always)]
-    pub fn parse_cell<'a>(
+    pub(crate) fn parse_cell<'a>(
         &self,
         style: FormatStyle,
         cell: &'a [u8],
@@ -208,7 +208,7 @@ impl ParquetCodec {
 
     /// Appends `value` to `out` as a canonical cell.
     #[inline(always)]
-    pub fn format_value(
+    pub(crate) fn format_value(
         &self,
         style: FormatStyle,
         value: ParquetValue<'_>,

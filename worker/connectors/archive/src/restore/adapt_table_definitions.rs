@@ -15,13 +15,13 @@ use crate::source_format_lookup::engine_formats;
 const TYPE_SAMPLE_BYTES: usize = 8 << 20;
 
 /// Returns whether the job's target uses an engine other than `engine`.
-pub fn is_cross_engine(engine: Engine, spec: &JobSpec) -> bool {
+pub(crate) fn is_cross_engine(engine: Engine, spec: &JobSpec) -> bool {
     spec.target.engine().is_some_and(|other| other != engine)
 }
 
 /// Adapts `tables`, which were backed up from `engine`, to the job `spec`. Returns notes for the
 /// user.
-pub async fn adapt_tables(
+pub(crate) async fn adapt_tables(
     archive: &dyn Connector,
     tables: &mut [TableSchema],
     engine: Engine,

@@ -7,7 +7,7 @@ use connector_base::shared::read::batch_channel;
 use connector_base::{Error, Result};
 
 /// Runs `work` on a blocking thread and returns its result.
-pub async fn run_blocking<T: Send + 'static>(
+pub(crate) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
     let done = tokio::task::spawn_blocking(work).await;
@@ -20,7 +20,7 @@ pub async fn run_blocking<T: Send + 'static>(
 }
 
 /// The sending end for decoded batches. Sending blocks, so it must not be used on an async thread.
-pub struct DecodedBatchSink {
+pub(super) struct DecodedBatchSink {
     sender: batch_channel::BatchSender,
     convert: Option<BatchConverter>,
     error: Option<Error>,
@@ -29,7 +29,7 @@ pub struct DecodedBatchSink {
 
 impl DecodedBatchSink {
     /// Creates a sink that applies the given conversion, if any, to every batch.
-    pub fn new(
+    pub(super) fn new(
         sender: batch_channel::BatchSender,
         reshape: Option<BatchConverter>,
     ) -> DecodedBatchSink {
@@ -42,7 +42,7 @@ impl DecodedBatchSink {
     }
 
     /// Sends a batch. Returns `false` if the receiver has closed or a conversion failed.
-    pub fn send(&mut self, batch: RowBatch) -> bool {
+    pub(super) fn send(&mut self, batch: RowBatch) -> bool {
         if batch.is_empty() {
             return self.is_open();
         }
@@ -59,12 +59,12 @@ impl DecodedBatchSink {
         self.is_open()
     }
 
-    pub fn is_open(&self) -> bool {
+    pub(super) fn is_open(&self) -> bool {
         self.has_receiver && self.error.is_none()
     }
 
     /// Returns a pending conversion error, or else whether the receiver is still open.
-    pub fn check_open(&mut self) -> Result<bool> {
+    pub(crate) fn check_open(&mut self) -> Result<bool> {
         match self.error.take() {
             Some(error) => Err(error),
             None => Ok(self.has_receiver),

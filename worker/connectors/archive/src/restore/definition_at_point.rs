@@ -20,7 +20,7 @@ pub(super) struct ChangedParts {
 }
 
 impl ChangedParts {
-    pub fn add(&mut self, is_passed: bool, part: Part) {
+    pub(super) fn add(&mut self, is_passed: bool, part: Part) {
         let parts = if is_passed {
             &mut self.passed
         } else {
@@ -29,12 +29,16 @@ impl ChangedParts {
         parts.insert(part);
     }
 
-    pub fn has(&self, test: impl Fn(&Part) -> bool) -> bool {
+    pub(super) fn has(&self, test: impl Fn(&Part) -> bool) -> bool {
         self.passed.iter().chain(&self.pending).any(test)
     }
 
     /// Returns the version of the item that the parts for which `affects` holds have changed.
-    pub fn version(&self, differs: bool, affects: impl Fn(&Part) -> bool) -> Option<Version> {
+    pub(super) fn version(
+        &self,
+        differs: bool,
+        affects: impl Fn(&Part) -> bool,
+    ) -> Option<Version> {
         let sides = [&self.passed, &self.pending];
         match sides.map(|parts| parts.iter().any(|it| *it == Part::Unknown || affects(it))) {
             [true, true] => None,
@@ -64,7 +68,7 @@ pub(super) struct TableVersions<'a> {
 
 impl TableVersions<'_> {
     /// Returns `None` if the definition at the point is unknown.
-    pub fn select(&self) -> Option<Definition> {
+    pub(super) fn select(&self) -> Option<Definition> {
         let (before, after, parts) = (self.before, self.after, self.parts);
         let changes = TableDifference::between(self.engine, before, after, self.origins).changes;
         if changes.is_empty() && parts.passed.is_empty() {
@@ -109,7 +113,7 @@ impl TableVersions<'_> {
     }
 
     /// Returns the columns of both definitions. A dropped one follows its earlier predecessor.
-    pub fn column_pairs(&self) -> Vec<ColumnPair> {
+    pub(crate) fn column_pairs(&self) -> Vec<ColumnPair> {
         let mut pairs = Vec::from_iter(self.after.columns.iter().map(|column| {
             let old = match self.origins.get(&column.name) {
                 Some(ColumnOrigin::Kept(old)) => Some(old.clone()),

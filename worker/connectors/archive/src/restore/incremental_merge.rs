@@ -41,7 +41,7 @@ static CACHE_EXPIRY_TASK: Mutex<Option<AbortOnDropHandle<()>>> = Mutex::new(None
 
 /// A table's changes since the full backup.
 #[derive(Clone)]
-pub struct IncrementalChanges {
+pub(crate) struct IncrementalChanges {
     /// Cache key that identifies the archive, backup and table.
     pub cache_key: String,
     pub schema: Arc<BackupSchema>,
@@ -54,14 +54,14 @@ pub struct IncrementalChanges {
 
 /// One change file of an incremental backup.
 #[derive(Clone)]
-pub struct ChainChangeFile {
+pub(crate) struct ChainChangeFile {
     pub folder: StoreFolder,
     pub object: DataObject,
     pub transaction_limit: Option<u64>,
 }
 
 /// Returns the number of key hash slices for these change files.
-pub fn slice_count(files: &[(ChainChangeFile, Arc<[EarlierDefinition]>)]) -> u32 {
+pub(crate) fn slice_count(files: &[(ChainChangeFile, Arc<[EarlierDefinition]>)]) -> u32 {
     let bytes: u64 = files.iter().map(|(file, _)| file.object.stored.bytes).sum();
     u32::try_from(1 + bytes / SLICE_BYTES).unwrap_or(u32::MAX)
 }
@@ -75,12 +75,12 @@ fn lock_cache() -> MutexGuard<'static, BTreeMap<String, NetChangesCacheEntry>> {
 impl IncrementalChanges {
     /// Returns whether files and slices can be read independently. A keyless table needs a single
     /// reader, because separate readers could not agree on which duplicate rows to drop.
-    pub fn is_splittable(&self) -> bool {
+    pub(crate) fn is_splittable(&self) -> bool {
         !ArchivedRowIdentity::new(&self.table.schema, self.table.form).keyless
     }
 
     /// Returns the net effect of the changes, computing and caching it on first use.
-    pub async fn net_changes(&self) -> Result<Arc<ChainNetChanges>> {
+    pub(crate) async fn net_changes(&self) -> Result<Arc<ChainNetChanges>> {
         let cell = {
             let mut gathered = lock_cache();
             if gathered.len() >= CACHED_TABLES_MAX && !gathered.contains_key(&self.cache_key) {
@@ -142,7 +142,7 @@ struct FileRowActions {
 }
 
 /// The state of one scan that merges a full backup with its incremental changes.
-pub struct ChainMerger {
+pub(super) struct ChainMerger {
     net_changes: Arc<ChainNetChanges>,
     hasher: RowKeyHasher,
     deleted: KeylessDeleteCounter,
@@ -150,7 +150,7 @@ pub struct ChainMerger {
 }
 
 impl ChainMerger {
-    pub async fn begin(changes: &IncrementalChanges) -> Result<ChainMerger> {
+    pub(super) async fn begin(changes: &IncrementalChanges) -> Result<ChainMerger> {
         let net_changes = changes.net_changes().await?;
         Ok(ChainMerger {
             hasher: net_changes.identity.hasher(),
@@ -161,13 +161,13 @@ impl ChainMerger {
     }
 
     /// Returns whether the table was truncated, so that no row of the full backup remains.
-    pub fn is_truncated(&self) -> bool {
+    pub(crate) fn is_truncated(&self) -> bool {
         self.net_changes.truncated
     }
 
     /// Sends the surviving rows of a full backup file to `sink`, with updates applied. Returns the
     /// number of rows read from the file.
-    pub fn merge_file(
+    pub(crate) fn merge_file(
         &mut self,
         (layout, projection): (&StoredLayout, &ParquetProjection),
         path: &str,
@@ -243,7 +243,7 @@ impl ChainMerger {
     }
 
     /// Sends the inserted rows of key hash slice `no` to `sink`.
-    pub fn send_inserted_rows(
+    pub(crate) fn send_inserted_rows(
         &self,
         no: u32,
         (layout, projection): (&ParquetLayout, &ParquetProjection),
@@ -279,7 +279,7 @@ impl ChainMerger {
     }
 
     /// Checks, after the scan, that every delete in a keyless table matched a row.
-    pub fn finish(&self) -> Result<()> {
+    pub(super) fn finish(&self) -> Result<()> {
         self.net_changes.check_deletes_matched(&self.deleted)
     }
 }

@@ -139,7 +139,7 @@ impl<'a> NativeDdl<'a> {
 }
 
 impl Selection {
-    pub fn has(&self, version: Version) -> bool {
+    pub(super) fn has(&self, version: Version) -> bool {
         let columns = self.columns.iter().map(|(_, it)| it);
         let mut all = columns
             .chain(self.keys.values())
@@ -180,7 +180,7 @@ impl Selection {
     }
 
     /// Returns the definition and the pair of each of its columns.
-    pub fn merge(
+    pub(super) fn merge(
         &self,
         engine: Engine,
         before: &TableSchema,

@@ -22,7 +22,7 @@ pub(super) struct ObjectEvidence {
 
 impl ObjectEvidence {
     /// Returns the objects at the point, and the titles of those that may have another version there.
-    pub fn select(
+    pub(super) fn select(
         &self,
         earlier: &[SchemaObject],
         later: &[SchemaObject],

@@ -36,7 +36,7 @@ static COMPLETE_BACKUP_CACHE: Mutex<BTreeMap<String, OpenBackup>> = Mutex::new(B
 
 /// A backup opened for reading, including the chain that it depends on.
 #[derive(Clone)]
-pub struct OpenBackup {
+pub(crate) struct OpenBackup {
     /// The backup name as stored in a plan; see [`BackupRef`].
     pub name: String,
     /// The backup's folder. For an incremental backup, the folder of the full backup that starts
@@ -92,7 +92,7 @@ struct ChangeFileRun {
 impl OpenBackup {
     /// Opens the backup `name`. An empty name selects the backup in the URL, or the latest complete
     /// backup if the URL refers to a whole archive.
-    pub async fn open(archive: &StoreFolder, name: &str) -> Result<OpenBackup> {
+    pub(crate) async fn open(archive: &StoreFolder, name: &str) -> Result<OpenBackup> {
         let key = |name: &str| format!("{}/{name}", archive.url());
         let known = || {
             COMPLETE_BACKUP_CACHE
@@ -284,7 +284,7 @@ impl OpenBackup {
     }
 
     /// Returns the folder that holds the data files of the table `name`.
-    pub fn data_folder(&self, name: &str) -> StoreFolder {
+    pub(crate) fn data_folder(&self, name: &str) -> StoreFolder {
         match self.copy_of(&self.lineage(name)) {
             Some(copy) => copies_folder(&self.folder, &copy.parent).within(&copy.name),
             None => self.folder.clone(),
@@ -292,13 +292,13 @@ impl OpenBackup {
     }
 
     /// Returns the layout of the data files of `table`.
-    pub fn data_layout(&self, table: &ArchivedTable) -> Result<StoredLayout> {
+    pub(crate) fn data_layout(&self, table: &ArchivedTable) -> Result<StoredLayout> {
         let alterations = self.lineage(&table.schema.full_name()).alterations;
         StoredLayout::new(&self.schema, table, &alterations, ParquetLayout::new)
     }
 
     /// Checks the data files of the job's tables, in every backup of the chain.
-    pub async fn check_files(&self, spec: &JobSpec, level: IntegrityLevel) -> Result<()> {
+    pub(crate) async fn check_files(&self, spec: &JobSpec, level: IntegrityLevel) -> Result<()> {
         let Some(full) = &self.manifest else {
             let what = format!("backup {} is unfinished", self.name);
             return Err(Error::permanent(Code::NoSuchBackup, what));
@@ -367,7 +367,7 @@ impl OpenBackup {
 
     /// Returns a note for the user that describes the chain of an incremental backup, or `None` for
     /// a full backup.
-    pub fn describe_chain(&self) -> Option<String> {
+    pub(crate) fn describe_chain(&self) -> Option<String> {
         let full = self
             .folder
             .name()
@@ -409,7 +409,10 @@ impl OpenBackup {
     }
 
     /// Returns the changes to `table` since its full backup or copy, or `None` if there are none.
-    pub fn changes_since_full(&self, table: &ArchivedTable) -> Result<Option<IncrementalChanges>> {
+    pub(crate) fn changes_since_full(
+        &self,
+        table: &ArchivedTable,
+    ) -> Result<Option<IncrementalChanges>> {
         let name = table.schema.full_name();
         let mut files = Vec::new();
         for run in self.lineage(&name).runs.iter().rev() {
@@ -435,7 +438,7 @@ impl OpenBackup {
 
     /// Returns the data files of `table`. For a backup in progress, `part` restricts the result to
     /// the files of those partitions.
-    pub async fn data_files(
+    pub(crate) async fn data_files(
         &self,
         table: &ArchivedTable,
         part: Option<PartitionRun>,
@@ -472,7 +475,10 @@ fn sort_tables(manifest: &mut Manifest) {
 }
 
 /// Returns the folder of the backup that `job` writes, or `None` if the job has not created one.
-pub async fn find_job_backup(archive: &StoreFolder, job: &JobUid) -> Result<Option<StoreFolder>> {
+pub(crate) async fn find_job_backup(
+    archive: &StoreFolder,
+    job: &JobUid,
+) -> Result<Option<StoreFolder>> {
     let names = archive.folders().await?;
     let own = names
         .into_iter()

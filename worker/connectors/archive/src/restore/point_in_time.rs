@@ -99,7 +99,7 @@ impl RestorePoint {
 }
 
 /// Finds the backup that covers `until` and returns its name in the format of [`BackupRef`].
-pub async fn find_backup_as_of(
+pub(crate) async fn find_backup_as_of(
     archive: &StoreFolder,
     until: &RecoveryTarget,
     selection: &BackupSelection,
@@ -176,7 +176,7 @@ async fn list_recovery_windows(
 }
 
 /// Returns the full backup that starts the chain of `name`, or `None` if the chain is broken.
-pub fn find_base_backup<'a>(
+pub(crate) fn find_base_backup<'a>(
     complete: &BTreeMap<&str, &'a BackupSummary>,
     name: &str,
 ) -> Option<&'a BackupSummary> {
@@ -285,7 +285,7 @@ async fn find_stop_point(links: &[ChainLink], point: RestorePoint) -> Result<Opt
 }
 
 #[cfg(test)]
-pub mod tests {
+pub(crate) mod tests {
     use bytes::Bytes;
     use common::archive::{BackupSource, Manifest, SCHEMA_FILE};
 
@@ -299,7 +299,7 @@ pub mod tests {
     }
 
     /// Creates an empty backup of a source whose clock is behind the worker's clock.
-    pub async fn create_backup(
+    pub(crate) async fn create_backup(
         archive: &StoreFolder,
         name: &str,
         parent: Option<&str>,

@@ -10,7 +10,7 @@ use connector_base::{Error, ReadRequest, Result};
 use crate::parquet_file::schema_and_writer_settings::ParquetLayout;
 
 /// Returns the index in `layout` of each copied column of `table`.
-pub fn column_indexes(layout: &ParquetLayout, table: &TableSchema) -> Result<Vec<usize>> {
+pub(crate) fn column_indexes(layout: &ParquetLayout, table: &TableSchema) -> Result<Vec<usize>> {
     let index_of = |column: &Column| {
         let found = layout
             .columns
@@ -25,7 +25,7 @@ pub fn column_indexes(layout: &ParquetLayout, table: &TableSchema) -> Result<Vec
 }
 
 /// Returns the key ranges of `request` as ranges of file or partition numbers.
-pub fn requested_ranges(request: &ReadRequest) -> Vec<std::ops::Range<usize>> {
+pub(crate) fn requested_ranges(request: &ReadRequest) -> Vec<std::ops::Range<usize>> {
     let number =
         |bound: &Option<KeyBound>| -> Option<usize> { bound.as_ref()?.0.first()?.parse().ok() };
     let ranges = request.ranges.iter();
@@ -35,7 +35,7 @@ pub fn requested_ranges(request: &ReadRequest) -> Vec<std::ops::Range<usize>> {
 }
 
 /// Returns the partitions that `request` selects, or `None` if it does not select by partition.
-pub fn requested_partitions(request: &ReadRequest) -> Option<PartitionRun> {
+pub(crate) fn requested_partitions(request: &ReadRequest) -> Option<PartitionRun> {
     let is_about = request
         .key
         .columns
@@ -53,7 +53,7 @@ pub fn requested_partitions(request: &ReadRequest) -> Option<PartitionRun> {
 }
 
 /// Builds a request for all rows of `table`.
-pub fn full_table_request(table: &TableSchema, form: CellForm) -> ReadRequest {
+pub(crate) fn full_table_request(table: &TableSchema, form: CellForm) -> ReadRequest {
     ReadRequest {
         form,
         ..ReadRequest::all_rows(table)

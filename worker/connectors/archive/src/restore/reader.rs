@@ -19,7 +19,7 @@ use crate::parquet_file::decode::{self, ParquetProjection};
 use crate::store::object_operations::StoreFolder;
 
 /// The backup files to read for one table, with their layout and the requested columns.
-pub struct TableFileSet {
+pub(crate) struct TableFileSet {
     /// The folder that holds `objects`.
     pub folder: StoreFolder,
     pub layout: Arc<StoredLayout>,
@@ -31,13 +31,13 @@ pub struct TableFileSet {
 
 impl TableFileSet {
     /// Returns the number of parts to read: data files plus slices of inserted rows.
-    pub fn part_count(&self) -> usize {
+    pub(crate) fn part_count(&self) -> usize {
         let slices = self.changes.as_ref().map_or(0, |later| later.slices.len());
         self.objects.len() + slices
     }
 
     /// Returns whether the files and slices can be read independently.
-    pub fn is_splittable(&self) -> bool {
+    pub(crate) fn is_splittable(&self) -> bool {
         self.changes
             .as_ref()
             .is_none_or(IncrementalChanges::is_splittable)
@@ -45,7 +45,7 @@ impl TableFileSet {
 }
 
 /// The [`SourceReader`] for a backup. Dropping it aborts its background task.
-pub struct ArchiveReader {
+pub(crate) struct ArchiveReader {
     batches: batch_channel::BatchReceiver,
     task: Option<AbortOnDropHandle<Result<()>>>,
 }
@@ -53,7 +53,7 @@ pub struct ArchiveReader {
 impl ArchiveReader {
     /// Starts a task that reads `files` in order and applies the given conversion, if any, to every
     /// batch.
-    pub fn start(
+    pub(crate) fn start(
         files: Vec<TableFileSet>,
         reshape: Option<BatchConverter>,
         reservation: MemoryReservation,

@@ -34,7 +34,7 @@ pub(super) struct PartialAlteration {
 
 /// The schema changes that limit a restore.
 #[derive(Debug, Default)]
-pub struct SchemaGaps {
+pub(crate) struct SchemaGaps {
     /// The source names of tables whose rows at the recovery point are not in the archive.
     pub(super) outdated: BTreeMap<String, RestorableTimes>,
     /// The source names of tables whose definition or existence at the recovery point is unknown.
@@ -61,7 +61,7 @@ pub struct SchemaGaps {
 
 impl SchemaGaps {
     /// Fails if the job selects an outdated or undetermined table. Otherwise, returns notes for the user.
-    pub fn check(
+    pub(crate) fn check(
         &self,
         schema: &BackupSchema,
         spec: &JobSpec,

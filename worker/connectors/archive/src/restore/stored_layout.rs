@@ -17,7 +17,7 @@ use crate::store::schema_timeline::EarlierDefinition;
 type LayoutBuilder = fn(&TableSchema, CellForm, Engine, &[SchemaObject]) -> Result<ParquetLayout>;
 
 /// The layout of some files, and its relation to the restored definition.
-pub struct StoredLayout {
+pub(crate) struct StoredLayout {
     pub(crate) restored: ParquetLayout,
     /// If the files have another layout, that layout and the source of each restored column.
     earlier: Option<(ParquetLayout, Vec<CellSource>)>,
@@ -25,7 +25,7 @@ pub struct StoredLayout {
 
 impl StoredLayout {
     /// `alterations` leads from `table` back to the definition with which the files were written.
-    pub fn new(
+    pub(crate) fn new(
         schema: &BackupSchema,
         table: &ArchivedTable,
         alterations: &[EarlierDefinition],
@@ -59,7 +59,7 @@ impl StoredLayout {
     }
 
     /// Returns the name that each restored column has in the files; empty if they lack the column.
-    pub fn stored_names(&self) -> Vec<String> {
+    pub(crate) fn stored_names(&self) -> Vec<String> {
         let Some((stored, sources)) = &self.earlier else {
             return Vec::from_iter(
                 self.restored
@@ -75,7 +75,7 @@ impl StoredLayout {
     }
 
     /// Like [`decode::decode_file`], for a projection of the restored layout.
-    pub fn decode(
+    pub(crate) fn decode(
         &self,
         projection: &ParquetProjection,
         path: &str,

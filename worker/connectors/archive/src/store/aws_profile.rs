@@ -6,11 +6,11 @@ use std::path::PathBuf;
 use super::client_config::EnvVariables;
 
 /// The settings of an AWS profile. A nested setting has the key `outer.inner`.
-pub type AwsProfile = BTreeMap<String, String>;
+pub(super) type AwsProfile = BTreeMap<String, String>;
 
 /// Loads the profile named by `requested` or else by `AWS_PROFILE`, which must exist. If neither is
 /// set, loads `default`, which may be absent.
-pub fn load_profile(
+pub(crate) fn load_profile(
     requested: Option<&str>,
     variables: &EnvVariables,
 ) -> Result<AwsProfile, String> {

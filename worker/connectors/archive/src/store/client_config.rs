@@ -84,7 +84,7 @@ fn parse_secret_ref(text: String) -> SecretRef {
     }
 }
 
-pub fn invalid_url(what: impl Into<String>) -> Error {
+pub(crate) fn invalid_url(what: impl Into<String>) -> Error {
     Error::permanent(Code::Usage, format!("the archive URL {}", what.into()))
 }
 
@@ -97,7 +97,10 @@ pub struct StoreClientConfig<'a> {
 }
 
 /// Builds the error for an object store client that could not be created.
-pub fn client_build_error(config: &StoreClientConfig<'_>, error: &object_store::Error) -> Error {
+pub(crate) fn client_build_error(
+    config: &StoreClientConfig<'_>,
+    error: &object_store::Error,
+) -> Error {
     let mut what = format!(
         "cannot create a client for bucket {}: {error}",
         config.bucket
@@ -116,7 +119,10 @@ pub fn client_build_error(config: &StoreClientConfig<'_>, error: &object_store::
 
 /// Returns the HTTP client options. Plain HTTP is allowed only if `endpoint` starts with `http://`.
 /// The certificates in the file `ca_bundle` are trusted in addition to the system's.
-pub fn client_options(endpoint: Option<&str>, ca_bundle: Option<&str>) -> Result<ClientOptions> {
+pub(crate) fn client_options(
+    endpoint: Option<&str>,
+    ca_bundle: Option<&str>,
+) -> Result<ClientOptions> {
     let plain = endpoint.is_some_and(|endpoint| endpoint.starts_with("http://"));
     let options = ClientOptions::new()
         .with_allow_http(plain)
@@ -142,7 +148,7 @@ pub fn client_options(endpoint: Option<&str>, ca_bundle: Option<&str>) -> Result
 
 /// Returns the client options that the environment variables with this prefix set, such as
 /// `AZURE_PROXY_URL`, on top of the defaults.
-pub fn client_options_from_env(
+pub(crate) fn client_options_from_env(
     config: &StoreClientConfig<'_>,
     prefix: &str,
 ) -> Result<ClientOptions> {
@@ -158,7 +164,7 @@ pub fn client_options_from_env(
     Ok(options)
 }
 
-pub fn retry_config() -> RetryConfig {
+pub(crate) fn retry_config() -> RetryConfig {
     RetryConfig {
         backoff: BackoffConfig {
             max_backoff: Duration::from_secs(10),

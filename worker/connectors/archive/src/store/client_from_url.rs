@@ -27,7 +27,7 @@ use super::encryption::EncryptionKeys;
 use super::s3;
 
 /// The object store and path prefix of an archive.
-pub struct ArchiveLocation {
+pub(super) struct ArchiveLocation {
     pub store: Arc<dyn ObjectStore>,
     /// Path of the archive within the store.
     pub prefix: Path,
@@ -41,7 +41,7 @@ pub struct ArchiveLocation {
 
 impl ArchiveLocation {
     /// Returns the location of the parent folder.
-    pub fn parent(&self) -> ArchiveLocation {
+    pub(super) fn parent(&self) -> ArchiveLocation {
         let shown = self.display_url.trim_end_matches('/');
         ArchiveLocation {
             store: Arc::clone(&self.store),
@@ -59,7 +59,7 @@ impl ArchiveLocation {
 }
 
 /// Parses the URL of `endpoint` and creates the client for its store.
-pub fn resolve_location(endpoint: &Endpoint, secrets: &Secrets) -> Result<ArchiveLocation> {
+pub(crate) fn resolve_location(endpoint: &Endpoint, secrets: &Secrets) -> Result<ArchiveLocation> {
     let url = Url::parse(&endpoint.url)
         .map_err(|error| invalid_url(format!("cannot be parsed: {error}")))?;
     let options = ArchiveUrlOptions::from_url(&url)?;

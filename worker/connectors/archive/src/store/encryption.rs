@@ -8,14 +8,14 @@ use common::base::error_code::Code;
 use connector_base::{Error, Result};
 
 /// File name suffix of encrypted objects.
-pub const ENCRYPTED_SUFFIX: &str = ".age";
+pub(crate) const ENCRYPTED_SUFFIX: &str = ".age";
 
 /// The age identities that encrypt and decrypt an archive.
-pub struct EncryptionKeys(inner::Keys);
+pub(super) struct EncryptionKeys(inner::Keys);
 
 impl EncryptionKeys {
     /// Parses the contents of an age identity file.
-    pub fn parse(text: &str) -> Result<EncryptionKeys> {
+    pub(super) fn parse(text: &str) -> Result<EncryptionKeys> {
         // Never include key material in the error.
         let refused = |why| {
             Error::permanent(
@@ -27,7 +27,7 @@ impl EncryptionKeys {
         Ok(EncryptionKeys(keys?))
     }
 
-    pub fn encrypt(&self, data: &[u8]) -> Result<Vec<u8>> {
+    pub(crate) fn encrypt(&self, data: &[u8]) -> Result<Vec<u8>> {
         // Encryption fails, for example, if X25519 and post-quantum recipients are mixed.
         let failed = |why| {
             let what = format!("cannot encrypt with the archive encryption key: {why}");
@@ -37,7 +37,7 @@ impl EncryptionKeys {
     }
 
     /// Decrypts `data`. `path` is used only in error messages.
-    pub fn decrypt(&self, path: &str, data: &[u8]) -> Result<Vec<u8>> {
+    pub(crate) fn decrypt(&self, path: &str, data: &[u8]) -> Result<Vec<u8>> {
         let failed =
             |why| Error::permanent(Code::ArchiveKey, format!("cannot decrypt {path}: {why}"));
         self.0.open(data).map_err(failed)
@@ -49,7 +49,7 @@ mod inner {
 
     use age::{Decryptor, Encryptor, Identity, IdentityFile, Recipient};
 
-    pub struct Keys {
+    pub(super) struct Keys {
         pub recipients: Vec<String>,
         identities: Vec<Box<dyn Identity + Send + Sync>>,
     }
@@ -67,7 +67,7 @@ mod inner {
     }
 
     impl Keys {
-        pub fn parse(text: &str) -> Result<Keys, String> {
+        pub(super) fn parse(text: &str) -> Result<Keys, String> {
             let lines = text.lines().map(str::trim);
             let lines: Vec<&str> = lines
                 .filter(|line| !line.is_empty() && !line.starts_with('#'))
@@ -92,7 +92,7 @@ mod inner {
             })
         }
 
-        pub fn seal(&self, data: &[u8]) -> Result<Vec<u8>, String> {
+        pub(super) fn seal(&self, data: &[u8]) -> Result<Vec<u8>, String> {
             let recipients: Vec<_> = self
                 .recipients
                 .iter()
@@ -108,7 +108,7 @@ mod inner {
             written.map(|()| sealed).map_err(|error| error.to_string())
         }
 
-        pub fn open(&self, data: &[u8]) -> Result<Vec<u8>, String> {
+        pub(super) fn open(&self, data: &[u8]) -> Result<Vec<u8>, String> {
             let decryptor = Decryptor::new_buffered(data).map_err(|error| error.to_string())?;
             let all = self
                 .identities

@@ -427,7 +427,7 @@ impl StoreFolder {
 #[cfg(test)]
 impl StoreFolder {
     /// Opens an archive in a local directory.
-    pub fn in_folder(folder: &std::path::Path) -> StoreFolder {
+    pub(crate) fn in_folder(folder: &std::path::Path) -> StoreFolder {
         let url = url::Url::from_file_path(folder).expect("an absolute path");
         let endpoint = Endpoint {
             url: url.to_string(),

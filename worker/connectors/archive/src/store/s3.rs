@@ -14,7 +14,7 @@ use super::client_config::{
     EnvVariables, StoreClientConfig, client_build_error, client_options, retry_config,
 };
 
-pub fn build_s3_store(
+pub(crate) fn build_s3_store(
     config: &StoreClientConfig<'_>,
     variables: &EnvVariables,
 ) -> Result<Arc<dyn ObjectStore>> {

@@ -103,7 +103,7 @@ impl BackupSchema {
         BackupSchema::parse(&manifest.schema.path, &folder.read(&manifest.schema).await?)
     }
 
-    pub fn from_work(engine: Engine, version: String, work: &DdlRequest) -> BackupSchema {
+    pub(crate) fn from_work(engine: Engine, version: String, work: &DdlRequest) -> BackupSchema {
         BackupSchema {
             engine,
             version,
@@ -116,7 +116,7 @@ impl BackupSchema {
     }
 
     /// Returns the schema objects to restore with the tables that `spec` selects.
-    pub fn objects_for(&self, spec: &JobSpec, notes: &mut Vec<String>) -> Vec<SchemaObject> {
+    pub(crate) fn objects_for(&self, spec: &JobSpec, notes: &mut Vec<String>) -> Vec<SchemaObject> {
         let chosen = spec.choose(self.engine, self.tables.iter().map(|table| &table.schema));
         let mut objects = object_dependencies::objects_for_tables(&self.objects, &chosen, notes);
         // A SQLite version pragma describes the whole database, so it is optional in a partial
@@ -196,7 +196,7 @@ pub fn source_definition(table: &TablePlan) -> TableSchema {
 
 /// Returns the job's schema objects, with their table dependencies renamed to the names used in the
 /// backup.
-pub fn archived_objects(work: &DdlRequest) -> Vec<SchemaObject> {
+pub(crate) fn archived_objects(work: &DdlRequest) -> Vec<SchemaObject> {
     let called = |table: &TablePlan| (table.source.full_name(), table.target.full_name());
     let called: BTreeMap<String, String> = work.tables.iter().map(called).collect();
     let mut objects = work.objects.clone();
@@ -208,7 +208,7 @@ pub fn archived_objects(work: &DdlRequest) -> Vec<SchemaObject> {
 
 /// Returns the folder name for a table, such as `orders-1f3a9c02`. The hash keeps names distinct
 /// regardless of how a file system treats case and non-ASCII characters.
-pub fn table_folder_name(name: &str) -> String {
+pub(crate) fn table_folder_name(name: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "_.".contains(c);
     let shown = name
         .chars()

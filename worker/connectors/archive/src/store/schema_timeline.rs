@@ -19,7 +19,7 @@ use super::object_operations::StoreFolder;
 use super::schema_file::BackupSchema;
 
 /// The reserved lane in which a CDC task commits the timeline of its backup.
-pub const TIMELINE_LANE: u32 = 0xffef;
+pub(crate) const TIMELINE_LANE: u32 = 0xffef;
 
 /// Tables are listed by their source names at the end of the backup. Created and altered tables have
 /// the same names in the backup.

@@ -527,13 +527,13 @@ pub trait TargetApplier: Send {
 }
 
 /// Returns the indexes of `before` that were dropped or redefined in `table`.
-pub fn obsolete_indexes<'a>(before: &'a TablePlan, table: &TablePlan) -> Vec<&'a Index> {
+pub(crate) fn obsolete_indexes<'a>(before: &'a TablePlan, table: &TablePlan) -> Vec<&'a Index> {
     let is_lost = |index: &&Index| !table.target.indexes.contains(index);
     before.target.indexes.iter().filter(is_lost).collect()
 }
 
 /// Returns the old and new definition of each column whose default or `ON UPDATE` clause changed.
-pub fn changed_defaults<'a>(
+pub(crate) fn changed_defaults<'a>(
     before: &'a TablePlan,
     table: &'a TablePlan,
 ) -> Vec<(&'a Column, &'a Column)> {

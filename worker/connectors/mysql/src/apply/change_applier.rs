@@ -22,8 +22,8 @@ use connector_base::shared::recovery::metadata_tables::MetadataTables;
 use connector_base::shared::recovery::{StatementOutput, StatementResult};
 use connector_base::{ApplierRequest, Error, Result, TableSwap, TargetApplier};
 
-pub use super::foreign_key_row_lookup::search_source;
-pub use super::reload_table_swap::{drop_staging_databases, redirect_to_staging};
+pub(crate) use super::foreign_key_row_lookup::search_source;
+pub(crate) use super::reload_table_swap::{drop_staging_databases, redirect_to_staging};
 use super::table_applier::MysqlTableApplier;
 use super::{alter_table, foreign_key_row_lookup, reload_table_swap};
 use crate::catalog::inspection::existing_columns_of_each;
@@ -32,7 +32,7 @@ use crate::connection::session::{MysqlHost, MysqlSession, SqlSession};
 use crate::ddl::leased_session::MysqlDdlSession;
 use crate::load::partition_writer;
 
-pub fn open_applier(
+pub(crate) fn open_applier(
     host: &MysqlHost,
     work: ApplierRequest,
     tables: ApplierTables,

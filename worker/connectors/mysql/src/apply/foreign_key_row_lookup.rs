@@ -16,7 +16,7 @@ use crate::connection::session::{MysqlHost, MysqlSession, SqlSession};
 use crate::read::reader::{MysqlReader, read_matching_rows};
 
 /// Returns the target rows that have one of the searched values, or that lack a parent row.
-pub async fn search_target(
+pub(crate) async fn search_target(
     session: &mut MysqlSession,
     database: &str,
     tables: &[TablePlan],
@@ -45,7 +45,7 @@ pub async fn search_target(
 }
 
 /// Opens a reader for the source rows whose columns `names` equal one of the rows in `values`.
-pub async fn search_source(
+pub(crate) async fn search_source(
     host: &MysqlHost,
     request: &ReadRequest,
     names: &[String],

@@ -26,7 +26,7 @@ use crate::error::INVALID_FK_REFERENCE;
 const OLD_DATABASE_SUFFIX: &str = "_old";
 
 /// Redirects the planned target tables to the staging database of the reload.
-pub fn redirect_to_staging(tables: &mut [TablePlan], reload: &ReloadSpec) {
+pub(crate) fn redirect_to_staging(tables: &mut [TablePlan], reload: &ReloadSpec) {
     for plan in tables {
         plan.target.schema = Some(reload.schema(plan.target.schema.as_deref()));
     }
@@ -34,7 +34,7 @@ pub fn redirect_to_staging(tables: &mut [TablePlan], reload: &ReloadSpec) {
 
 /// Swaps the staging tables into place and drops the replaced tables. `plans` lists all tables of the
 /// job.
-pub async fn swap_tables(
+pub(super) async fn swap_tables(
     ddl: &mut MysqlDdlSession,
     database: &str,
     tables: &[TableSwap],
@@ -301,7 +301,7 @@ async fn storage_engine(
 }
 
 /// Drops all staging databases whose names start with the prefix `prefix`.
-pub async fn drop_staging_databases(session: &mut MysqlSession, prefix: &str) -> Result<()> {
+pub(crate) async fn drop_staging_databases(session: &mut MysqlSession, prefix: &str) -> Result<()> {
     let sql = format!(
         "SELECT schema_name FROM information_schema.schemata WHERE LEFT(schema_name, {}) = {}",
         prefix.len(),

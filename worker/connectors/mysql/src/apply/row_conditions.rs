@@ -38,7 +38,7 @@ struct MatchColumn {
 }
 
 /// A builder of row-matching conditions over a fixed list of columns.
-pub struct RowMatcher {
+pub(super) struct RowMatcher {
     fields: Vec<MatchColumn>,
 }
 
@@ -68,7 +68,7 @@ fn match_column(column: &Column, form: CellForm) -> MatchColumn {
 
 /// Returns the positions of the table's replication key among the copied columns, or all positions
 /// if there is no key.
-pub fn match_positions(plan: &TablePlan) -> Vec<usize> {
+pub(crate) fn match_positions(plan: &TablePlan) -> Vec<usize> {
     let key = plan.change_key();
     if key.is_empty() {
         return (0..plan.target.copied_columns().count()).collect();
@@ -81,7 +81,7 @@ pub fn match_positions(plan: &TablePlan) -> Vec<usize> {
 impl RowMatcher {
     /// Creates a matcher on the table's replication key, or on all copied columns if there is no
     /// key.
-    pub fn from_plan(plan: &TablePlan) -> RowMatcher {
+    pub(super) fn from_plan(plan: &TablePlan) -> RowMatcher {
         let table = &plan.target;
         let columns: Vec<&Column> = table.copied_columns().collect();
         let indexed: Vec<&String> = table
@@ -103,7 +103,7 @@ impl RowMatcher {
     }
 
     /// Creates a matcher on the given columns, which need not be unique.
-    pub fn from_columns(columns: &[&Column], form: CellForm) -> RowMatcher {
+    pub(crate) fn from_columns(columns: &[&Column], form: CellForm) -> RowMatcher {
         RowMatcher {
             fields: columns
                 .iter()
@@ -113,7 +113,7 @@ impl RowMatcher {
     }
 
     /// Also matches target-only columns, whose values follow the others in native form.
-    pub fn push_columns(&mut self, columns: &[Column]) {
+    pub(crate) fn push_columns(&mut self, columns: &[Column]) {
         self.fields.extend(
             columns
                 .iter()
@@ -122,26 +122,26 @@ impl RowMatcher {
     }
 
     /// Returns whether `name` is one of the matched columns.
-    pub fn has_column(&self, name: &str) -> bool {
+    pub(super) fn has_column(&self, name: &str) -> bool {
         self.fields
             .iter()
             .any(|field| field.name.eq_ignore_ascii_case(name))
     }
 
     /// Returns an assignment that changes nothing, for an `UPDATE` that only counts its row.
-    pub fn self_assignment(&self) -> Option<String> {
+    pub(crate) fn self_assignment(&self) -> Option<String> {
         let name = quote_ident(&self.fields.first()?.name);
         Some(format!("{name} = {name}"))
     }
 
     /// Returns a cheap condition that all of `rows` satisfy: an `IN` list for the column in which
     /// they have the most distinct values.
-    pub fn selective_filter(&self, rows: &[&[Option<&[u8]>]]) -> String {
+    pub(crate) fn selective_filter(&self, rows: &[&[Option<&[u8]>]]) -> String {
         self.column_filter(rows, false)
     }
 
     /// Like [`RowMatcher::selective_filter`], but prefers a column with an index.
-    pub fn indexed_filter(&self, rows: &[&[Option<&[u8]>]]) -> String {
+    pub(crate) fn indexed_filter(&self, rows: &[&[Option<&[u8]>]]) -> String {
         self.column_filter(rows, true)
     }
 
@@ -172,7 +172,7 @@ impl RowMatcher {
     }
 
     /// Returns a condition that matches rows with any of the given keys.
-    pub fn match_any_key(&self, keys: &[&[Option<&[u8]>]], mariadb: bool) -> String {
+    pub(crate) fn match_any_key(&self, keys: &[&[Option<&[u8]>]], mariadb: bool) -> String {
         if let [field] = self.fields.as_slice() {
             let mut list = format!("{} IN (", quote_ident(&field.name));
             for (at, key) in keys.iter().enumerate() {
@@ -215,7 +215,7 @@ impl RowMatcher {
     }
 
     /// Returns a condition that matches the row with the given key.
-    pub fn match_key(&self, key: &[Option<&[u8]>]) -> String {
+    pub(crate) fn match_key(&self, key: &[Option<&[u8]>]) -> String {
         let mut parts = Vec::with_capacity(key.len());
         for (field, cell) in self.fields.iter().zip(key) {
             let mut part = format!("{} = ", quote_ident(&field.name));
@@ -226,7 +226,7 @@ impl RowMatcher {
     }
 
     /// Returns a condition that matches rows with exactly these values, including NULLs.
-    pub fn match_whole_row(&self, cells: &[Option<&[u8]>], mariadb: bool) -> String {
+    pub(crate) fn match_whole_row(&self, cells: &[Option<&[u8]>], mariadb: bool) -> String {
         let parts: Vec<String> = self
             .fields
             .iter()
@@ -244,7 +244,7 @@ impl RowMatcher {
     }
 
     /// Formats up to eight `column = value` pairs to identify a row in an error message.
-    pub fn describe_row(&self, cells: &[Option<&[u8]>]) -> String {
+    pub(crate) fn describe_row(&self, cells: &[Option<&[u8]>]) -> String {
         let each = self.fields.iter().zip(cells);
         let each = each.map(|(field, cell)| format!("{} = {}", field.name, display_value(*cell)));
         each.take(8).collect::<Vec<_>>().join(", ")

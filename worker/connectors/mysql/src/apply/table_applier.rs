@@ -27,7 +27,7 @@ const SMALL_BATCH_BYTES: usize = 64 << 10;
 const FILTER_GROUP_ROWS: usize = 64;
 
 /// The state needed to apply deletes, inserts and updates to one target table.
-pub struct MysqlTableApplier {
+pub(super) struct MysqlTableApplier {
     name: String,
     layout: TableLayout,
     loader: MysqlTableLoader,
@@ -72,7 +72,7 @@ fn hex_value_sql(column: &Column) -> String {
 
 impl MysqlTableApplier {
     /// Returns a writer of rows that have the copied columns, followed by `target_only`.
-    pub fn new(
+    pub(super) fn new(
         database: &str,
         plan: &TablePlan,
         server: &MysqlServerInfo,
@@ -116,7 +116,7 @@ impl MysqlTableApplier {
     }
 
     /// Returns the query for the table's index columns. An existing table may differ from the plan.
-    pub fn index_query(database: &str, plan: &TablePlan) -> String {
+    pub(crate) fn index_query(database: &str, plan: &TablePlan) -> String {
         format!(
             "SELECT index_name, column_name, seq_in_index, non_unique FROM \
              information_schema.statistics WHERE table_schema = {} AND table_name = {}",
@@ -126,7 +126,7 @@ impl MysqlTableApplier {
     }
 
     /// Enables the forms of UPDATE that the result of [`Self::index_query`] allows.
-    pub fn use_indexes(
+    pub(crate) fn use_indexes(
         &mut self,
         plan: &TablePlan,
         server: &MysqlServerInfo,

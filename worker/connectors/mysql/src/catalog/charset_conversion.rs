@@ -17,7 +17,7 @@ const MULTIBYTE_OVERRIDES: &str = include_str!("charsets_wide.txt");
 
 /// A character set other than UTF-8.
 #[derive(Clone, Debug)]
-pub enum Charset {
+pub(crate) enum Charset {
     /// A single-byte character set, indexed by byte. `None` marks an unmapped byte.
     Single(Box<[Option<char>; 256]>),
     Wide(Box<MultibyteCharset>),
@@ -30,7 +30,7 @@ pub enum Charset {
 /// Code point tables for a character set with one to four bytes per character. Zero marks an
 /// unmapped sequence, except for the NUL byte.
 #[derive(Clone, Debug)]
-pub struct MultibyteCharset {
+pub(crate) struct MultibyteCharset {
     encoding: &'static Encoding,
     one_byte: Vec<u16>,
     /// Code points of two-byte characters, indexed by both bytes.
@@ -43,7 +43,7 @@ pub struct MultibyteCharset {
 impl Charset {
     /// Looks up a character set by name. Returns `None` if it is unknown, and `Some(None)` if no
     /// conversion is needed.
-    pub fn of(name: Option<&str>) -> Option<Option<Charset>> {
+    pub(crate) fn of(name: Option<&str>) -> Option<Option<Charset>> {
         let Some(name) = name else {
             return Some(None);
         };
@@ -61,7 +61,7 @@ impl Charset {
     }
 
     /// Appends `raw` converted to UTF-8. Returns `None` if a byte sequence has no Unicode mapping.
-    pub fn utf8(&self, raw: &[u8], out: &mut Vec<u8>) -> Option<()> {
+    pub(crate) fn utf8(&self, raw: &[u8], out: &mut Vec<u8>) -> Option<()> {
         let mut push = |character: char| {
             let mut utf8 = [0; 4];
             out.extend_from_slice(character.encode_utf8(&mut utf8).as_bytes());
@@ -113,7 +113,7 @@ impl Charset {
     }
 
     /// Converts `raw` to UTF-8, replacing each byte that starts no valid character with U+FFFD.
-    pub fn lossy(&self, raw: &[u8]) -> String {
+    pub(crate) fn lossy(&self, raw: &[u8]) -> String {
         let mut converted = Vec::with_capacity(raw.len());
         if self.utf8(raw, &mut converted).is_some() {
             return String::from_utf8_lossy(&converted).into_owned();

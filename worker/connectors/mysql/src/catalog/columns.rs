@@ -12,7 +12,7 @@ use crate::connection::quote::text_literal;
 use crate::connection::session::{MysqlSession, TextRow};
 
 /// Returns the columns of every table in a database, keyed by table name.
-pub async fn read_database_columns(
+pub(crate) async fn read_database_columns(
     session: &mut MysqlSession,
     database: &str,
 ) -> Result<BTreeMap<String, Vec<Column>>> {
@@ -24,7 +24,7 @@ pub async fn read_database_columns(
 }
 
 /// Returns the columns of each table, given by database and name, from `information_schema`.
-pub async fn read_table_columns(
+pub(crate) async fn read_table_columns(
     session: &mut MysqlSession,
     tables: &[(&str, &str)],
 ) -> Result<Vec<Vec<Column>>> {
@@ -165,7 +165,7 @@ fn parse_default(
 
 /// Parses a default expression, treating a plain string such as `_utf8mb4'x'` as a literal. MySQL
 /// allows only expression defaults on `TEXT` columns.
-pub fn parse_default_expression(text: &str) -> ColumnDefault {
+pub(crate) fn parse_default_expression(text: &str) -> ColumnDefault {
     let quoted = text
         .strip_prefix("_utf8mb4")
         .filter(|rest| rest.starts_with('\''));

@@ -16,7 +16,7 @@ use crate::connection::quote::{parse_quoted, quote_ident};
 
 /// Parses `SHOW CREATE TABLE` into `table`: the primary key, indexes, checks, options, and native
 /// DDL without secondary indexes and foreign keys.
-pub fn parse_create_table(create: &str, table: &mut TableSchema) {
+pub(crate) fn parse_create_table(create: &str, table: &mut TableSchema) {
     let mut items: Vec<String> = Vec::new();
     let mut lines = definition_lines(create).into_iter().skip(1);
     let mut options: Vec<&str> = Vec::new();
@@ -78,7 +78,7 @@ pub fn parse_create_table(create: &str, table: &mut TableSchema) {
 }
 
 /// Returns whether `SHOW CREATE TABLE` lists exactly the names of `columns`.
-pub fn has_columns(create: &str, columns: &[Column]) -> bool {
+pub(crate) fn has_columns(create: &str, columns: &[Column]) -> bool {
     let items = definition_lines(create)
         .into_iter()
         .filter(|line| line.starts_with("  `"));
@@ -87,7 +87,7 @@ pub fn has_columns(create: &str, columns: &[Column]) -> bool {
 }
 
 /// Splits a definition into lines, ignoring line breaks inside quoted identifiers and strings.
-pub fn definition_lines(definition: &str) -> Vec<&str> {
+pub(crate) fn definition_lines(definition: &str) -> Vec<&str> {
     Engine::Mysql.syntax().split(definition, "\n")
 }
 
@@ -136,7 +136,7 @@ fn literal_to_hex(value: &str) -> Option<String> {
     Some(digits[..end.unwrap_or(digits.len())].to_ascii_lowercase())
 }
 
-pub fn is_index(item: &str) -> bool {
+pub(crate) fn is_index(item: &str) -> bool {
     [
         "KEY ",
         "UNIQUE KEY ",
@@ -148,7 +148,7 @@ pub fn is_index(item: &str) -> bool {
     .any(|start| item.starts_with(start))
 }
 
-pub fn is_foreign_key(item: &str) -> bool {
+pub(crate) fn is_foreign_key(item: &str) -> bool {
     item.starts_with("FOREIGN KEY ")
         || (item.starts_with("CONSTRAINT ") && {
             let (_, rest) = split_identifier(item).unwrap_or_default();
@@ -161,7 +161,7 @@ pub fn is_foreign_key(item: &str) -> bool {
 ///
 /// `information_schema` cannot be used, because MariaDB hides constraints from accounts with only
 /// `SELECT`.
-pub fn parse_foreign_keys(
+pub(crate) fn parse_foreign_keys(
     create: &str,
     database: &str,
     table: &str,
@@ -221,7 +221,7 @@ fn parse_foreign_key(item: &str) -> Option<ForeignKey> {
 }
 
 /// Returns the first backtick-quoted identifier in `item` and the text after it.
-pub fn split_identifier(item: &str) -> Option<(String, &str)> {
+pub(crate) fn split_identifier(item: &str) -> Option<(String, &str)> {
     let mut tokens = Engine::Mysql.syntax().tokens(item);
     let name = tokens.find(|token| token.kind == TokenKind::QuotedIdentifier && token.is_closed)?;
     Some((name.value(), &item[name.end()..]))
@@ -302,7 +302,7 @@ fn without_auto_increment(options: &str) -> (String, Option<u64>) {
 
 /// Removes `TABLESPACE` and `DATA DIRECTORY`, which may not exist on the target, from table
 /// options. Returns `None` if neither is present.
-pub fn without_storage_location(options: &str) -> Option<String> {
+pub(crate) fn without_storage_location(options: &str) -> Option<String> {
     let mut stripped = options.to_owned();
     if let Some(after) = options.strip_prefix("/*!50100 TABLESPACE ") {
         let (_, after) = after.split_once("*/")?;

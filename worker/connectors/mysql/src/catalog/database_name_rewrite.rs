@@ -21,7 +21,7 @@ struct NameSegment<'a> {
 
 /// Removes the qualifier `database` from a table definition or column default. MariaDB adds it to
 /// every sequence name.
-pub fn strip_database(definition: &str, database: &str) -> String {
+pub(crate) fn strip_database(definition: &str, database: &str) -> String {
     replace_qualifier(definition, database, "")
 }
 
@@ -30,12 +30,12 @@ pub fn strip_database(definition: &str, database: &str) -> String {
 ///
 /// The server prints the qualifier in cross-database views and for functions that were written with
 /// it. MariaDB also prints it for columns that the definer cannot read.
-pub fn insert_placeholder(view: &str, database: &str) -> String {
+pub(crate) fn insert_placeholder(view: &str, database: &str) -> String {
     replace_qualifier(view, database, DATABASE_PLACEHOLDER)
 }
 
 /// Replaces the placeholders from [`insert_placeholder`] with `database`.
-pub fn fill_placeholder(definition: &str, database: &str) -> String {
+pub(crate) fn fill_placeholder(definition: &str, database: &str) -> String {
     if !definition.contains(DATABASE_PLACEHOLDER) {
         return definition.to_owned();
     }
@@ -53,7 +53,7 @@ pub fn fill_placeholder(definition: &str, database: &str) -> String {
 
 /// Returns the quoted names of the tables in other databases that a view from [`insert_placeholder`]
 /// reads.
-pub fn external_tables(view: &str) -> Vec<String> {
+pub(crate) fn external_tables(view: &str) -> Vec<String> {
     let segments = split_segments(view).into_iter();
     let tables = segments.filter(|segment| segment.is_table && segment.parts.len() == 2);
     tables.map(|segment| segment.parts.join(".")).collect()
@@ -173,7 +173,7 @@ impl TablePositionTracker {
 
 /// Removes database qualifiers from the trigger name and table name in a trigger definition.
 /// MariaDB preserves them as written, but a trigger is always in its table's database.
-pub fn unqualify_trigger(trigger: &str) -> String {
+pub(crate) fn unqualify_trigger(trigger: &str) -> String {
     // Before the trigger body, double quotes can only enclose identifiers (ANSI_QUOTES).
     let syntax = Syntax {
         double_quoted_strings: false,
@@ -203,7 +203,7 @@ pub fn unqualify_trigger(trigger: &str) -> String {
 
 /// Returns whether the body of a routine, trigger or event qualifies a table or routine with
 /// `database`.
-pub fn references_database(body: &str, database: &str) -> bool {
+pub(crate) fn references_database(body: &str, database: &str) -> bool {
     let (quoted, in_ansi) = (quote_ident(database), format!("\"{database}\""));
     let is_it = |word: &str| {
         let name = word.split_once('.').map(|(name, _)| name);

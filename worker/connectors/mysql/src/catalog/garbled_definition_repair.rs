@@ -19,7 +19,7 @@ use crate::error::{MysqlError, SYNTAX_ERROR};
 
 /// Corrects corrupted characters in `columns` and returns the equally corrected `SHOW CREATE TABLE`
 /// text. `table` is a quoted SQL name.
-pub async fn repair_definition(
+pub(crate) async fn repair_definition(
     session: &mut MysqlSession,
     table: &str,
     columns: &mut [Column],
@@ -99,7 +99,7 @@ fn exceeds_utf8mb3(column: &Column) -> bool {
 
 /// Restores the actual labels of an `ENUM` or `SET` column. Labels that are not valid text become
 /// hexadecimal literals.
-pub async fn repair_enum_labels(
+pub(crate) async fn repair_enum_labels(
     session: &mut MysqlSession,
     table: &str,
     column: &mut Column,

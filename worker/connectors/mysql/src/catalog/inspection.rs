@@ -34,12 +34,12 @@ const READ_ATTEMPTS_MAX: u32 = 4;
 
 /// Reads server properties and the catalog: full definitions on a source, and table names on a
 /// target.
-pub async fn inspect(host: &MysqlHost, role: Role, spec: &JobSpec) -> Result<Inspection> {
+pub(crate) async fn inspect(host: &MysqlHost, role: Role, spec: &JobSpec) -> Result<Inspection> {
     Ok(inspect_with_items(host, role, spec).await?.0)
 }
 
 /// Also returns the items that the inspection has left out.
-pub async fn inspect_with_items(
+pub(crate) async fn inspect_with_items(
     host: &MysqlHost,
     role: Role,
     spec: &JobSpec,
@@ -111,7 +111,7 @@ pub async fn inspect_with_items(
 
 /// Returns the server's name for the current database. On a case-insensitive server, it may differ
 /// in case from the URL.
-pub async fn current_database(session: &mut MysqlSession, typed: &str) -> Result<String> {
+pub(crate) async fn current_database(session: &mut MysqlSession, typed: &str) -> Result<String> {
     let called = session.query_value("SELECT DATABASE()").await?;
     Ok(called.unwrap_or_else(|| typed.to_owned()))
 }
@@ -161,7 +161,7 @@ async fn check_target(
 }
 
 /// Returns whether the user has a privilege that bypasses `read_only`.
-pub async fn can_bypass_read_only(session: &mut MysqlSession) -> Result<bool> {
+pub(crate) async fn can_bypass_read_only(session: &mut MysqlSession) -> Result<bool> {
     let grants = session.query_rows("SHOW GRANTS").await?;
     let grants = grants.into_iter().flatten().flatten();
     let mut global = grants.filter(|grant| grant.contains(" ON *.* "));
@@ -212,7 +212,7 @@ fn empty_table(name: &str) -> TableSchema {
 }
 
 /// Reads the tables of the selected databases, or else those of `database`.
-pub async fn read_tables(
+pub(crate) async fn read_tables(
     session: &mut MysqlSession,
     database: &str,
     spec: Option<&JobSpec>,
@@ -250,7 +250,10 @@ async fn read_database_tables(
 }
 
 /// Reads the target tables of a database other than the URL's, and names them as a plan does.
-pub async fn read_other_database(host: &MysqlHost, database: &str) -> Result<Vec<TableSchema>> {
+pub(crate) async fn read_other_database(
+    host: &MysqlHost,
+    database: &str,
+) -> Result<Vec<TableSchema>> {
     if database == host.database {
         return Ok(Vec::new());
     }
@@ -445,7 +448,7 @@ async fn show_create_table(
 
 /// Returns the columns that `table` currently has on the server, with exact `ENUM` and `SET`
 /// labels.
-pub async fn existing_columns(
+pub(crate) async fn existing_columns(
     session: &mut MysqlSession,
     database: &str,
     table: &TableSchema,
@@ -456,7 +459,7 @@ pub async fn existing_columns(
 }
 
 /// Returns the [`existing_columns`] of several tables, which are read together.
-pub async fn existing_columns_of_each(
+pub(crate) async fn existing_columns_of_each(
     session: &mut MysqlSession,
     database: &str,
     tables: &[&TableSchema],
@@ -476,7 +479,7 @@ pub async fn existing_columns_of_each(
 }
 
 /// Fails if a copied column of the table has an unsupported type.
-pub fn require_supported_types(table: &TableSchema) -> Result<()> {
+pub(crate) fn require_supported_types(table: &TableSchema) -> Result<()> {
     let unknown = |column: &&Column| column.canonical == CanonicalType::Any;
     match table.copied_columns().find(unknown) {
         None => Ok(()),

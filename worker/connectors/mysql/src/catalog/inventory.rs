@@ -18,7 +18,7 @@ use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
 use crate::load::metadata_tables::METADATA_TABLES;
 
 /// The note for a job without `--grants`.
-pub const PRIVILEGES_NOTE: &str = "accounts and privileges are not migrated";
+pub(crate) const PRIVILEGES_NOTE: &str = "accounts and privileges are not migrated";
 
 /// A catalog; the type, name and table of its objects; and a condition that the database completes.
 type Listing = (&'static str, &'static str, &'static str);
@@ -85,7 +85,7 @@ const OBJECT_KINDS: [&str; 8] = [
 const VERSIONS_COUNTED_MAX: u32 = 10_000;
 
 /// Implements `Connector::enumerate`.
-pub async fn enumerate(host: &MysqlHost, spec: &JobSpec) -> Result<Vec<CatalogEntry>> {
+pub(crate) async fn enumerate(host: &MysqlHost, spec: &JobSpec) -> Result<Vec<CatalogEntry>> {
     let session = &mut host.open(Role::Source, SessionUse::Read).await?;
     let mut entries = Vec::new();
     for (position, database) in session.job_databases(spec).await?.into_iter().enumerate() {
@@ -256,7 +256,7 @@ async fn find_histories(
 }
 
 /// Implements `Connector::locale`.
-pub async fn read_locale(host: &MysqlHost) -> Result<Option<DatabaseLocale>> {
+pub(crate) async fn read_locale(host: &MysqlHost) -> Result<Option<DatabaseLocale>> {
     let mut session = host.open(Role::Source, SessionUse::Read).await?;
     let sql = "SELECT default_character_set_name, default_collation_name FROM \
                information_schema.schemata WHERE schema_name = DATABASE()";
@@ -265,7 +265,7 @@ pub async fn read_locale(host: &MysqlHost) -> Result<Option<DatabaseLocale>> {
 }
 
 /// Implements `Connector::default_time_zone`. For `SYSTEM`, the server knows only an abbreviation.
-pub async fn read_time_zone(host: &MysqlHost) -> Result<Option<String>> {
+pub(crate) async fn read_time_zone(host: &MysqlHost) -> Result<Option<String>> {
     let mut session = host.open(Role::Source, SessionUse::Read).await?;
     let sql = "SELECT IF(@@global.time_zone = 'SYSTEM', @@system_time_zone, @@global.time_zone)";
     let row = session.query_row(sql).await?;

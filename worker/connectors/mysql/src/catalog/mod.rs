@@ -1,6 +1,6 @@
 //! Schema inspection: tables, columns, types, character sets, other schema objects and accounts.
 
-pub mod charset_conversion;
+pub(crate) mod charset_conversion;
 pub(crate) mod columns;
 pub(crate) mod create_table_parser;
 pub(crate) mod database_name_rewrite;

@@ -21,7 +21,7 @@ const LIST_ROUTINES: [&str; 4] = [
 
 /// Returns the kinds of objects that the account cannot see, each with the `GRANT` that reveals
 /// them.
-pub async fn find_hidden_objects(
+pub(crate) async fn find_hidden_objects(
     host: &MysqlHost,
     spec: &JobSpec,
     tables: &[TableSchema],
@@ -85,7 +85,7 @@ async fn find_in_database(
 
 /// Returns `Known` if the account can read every routine on the server, and otherwise the missing
 /// `GRANT`.
-pub async fn probe_routine_access(
+pub(crate) async fn probe_routine_access(
     session: &mut MysqlSession,
     grants: &Grants,
 ) -> Result<Probed<()>> {

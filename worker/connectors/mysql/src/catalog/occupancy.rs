@@ -7,7 +7,7 @@ use crate::connection::quote::{quote_ident, text_literal};
 use crate::connection::session::MysqlSession;
 
 /// Returns the state of each table, given by schema and name.
-pub async fn table_states(
+pub(crate) async fn table_states(
     session: &mut MysqlSession,
     tables: &[(&str, &str)],
 ) -> Result<Vec<TargetTableState>> {
@@ -38,7 +38,7 @@ pub async fn table_states(
     Ok(states)
 }
 
-pub async fn table_state(
+pub(crate) async fn table_state(
     session: &mut MysqlSession,
     schema: &str,
     name: &str,

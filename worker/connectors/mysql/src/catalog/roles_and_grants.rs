@@ -21,14 +21,14 @@ use crate::connection::session::{MysqlHost, MysqlSession};
 use crate::error::NO_SUCH_TABLE;
 
 /// The object of a privilege on the whole current database.
-pub const THIS_DATABASE: &str = "*";
+pub(crate) const THIS_DATABASE: &str = "*";
 const GLOBAL_PRIVILEGES: &str = "the server-wide privileges";
 /// Errors for an account that was just dropped, or that the server ignores because of `skip_name_resolve`.
 const UNKNOWN_ACCOUNT: [u16; 3] = [1133, 1141, 1396];
 
 /// The accounts to list.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum AccountScope {
+pub(crate) enum AccountScope {
     /// The accounts of this database, with their password hashes.
     Source,
     /// The accounts of this database, locked and without passwords.
@@ -55,7 +55,7 @@ struct RoleEdge {
 }
 
 /// Returns a quoted account name. A MariaDB role has no host.
-pub fn account_name(user: &str, host: &str) -> String {
+pub(crate) fn account_name(user: &str, host: &str) -> String {
     match (user, host) {
         (PUBLIC, "") => PUBLIC.to_owned(),
         (_, "") => quote_ident(user),
@@ -64,7 +64,7 @@ pub fn account_name(user: &str, host: &str) -> String {
 }
 
 /// Returns the session's account in the form that rules use.
-pub async fn own_account(session: &mut MysqlSession) -> Result<String> {
+pub(crate) async fn own_account(session: &mut MysqlSession) -> Result<String> {
     let current = session.query_value("SELECT CURRENT_USER()").await?;
     let current = current.unwrap_or_default();
     let (user, host) = current.rsplit_once('@').unwrap_or((&current, ""));
@@ -96,7 +96,7 @@ async fn query<const N: usize>(session: &mut MysqlSession, sql: &str) -> Result<
 }
 
 /// Reads the rules of the endpoint's databases, except those that `spec` excludes.
-pub async fn read_rules(
+pub(crate) async fn read_rules(
     session: &mut MysqlSession,
     host: &MysqlHost,
     scope: AccountScope,
@@ -284,7 +284,7 @@ fn qualified_object(database: &str, object: &str) -> String {
 }
 
 /// Returns the database or pattern of a privilege that names one.
-pub fn granted_database(rule: &AccessRule) -> Option<String> {
+pub(crate) fn granted_database(rule: &AccessRule) -> Option<String> {
     parse_grant(&rule.grant, &rule.account).map(|it| it.database)
 }
 
@@ -349,7 +349,7 @@ async fn read_grantees(session: &mut MysqlSession, database: &str) -> Result<BTr
 }
 
 /// Implements `Connector::automatic_grantees`. Administrators are omitted.
-pub async fn database_grantees(session: &mut MysqlSession) -> Result<Vec<String>> {
+pub(crate) async fn database_grantees(session: &mut MysqlSession) -> Result<Vec<String>> {
     let mut rows: Vec<[String; 2]> = Vec::new();
     for database in session.databases().await? {
         let sql = format!(

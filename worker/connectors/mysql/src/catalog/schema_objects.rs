@@ -26,7 +26,7 @@ use crate::error::NO_SUCH_TABLE;
 /// The schema objects read from a database, and notes about those that cannot be migrated
 /// unchanged.
 #[derive(Default)]
-pub struct CollectedObjects {
+pub(crate) struct CollectedObjects {
     pub objects: Vec<SchemaObject>,
     pub notes: Notes,
     pub definers: BTreeSet<String>,
@@ -36,7 +36,7 @@ pub struct CollectedObjects {
 
 /// Reads all non-table objects of `database` in creation order. Dependencies between views are not
 /// ordered.
-pub async fn read_objects(
+pub(crate) async fn read_objects(
     session: &mut MysqlSession,
     database: &str,
     spec: &JobSpec,
@@ -48,7 +48,7 @@ pub async fn read_objects(
 }
 
 /// Like [`read_objects`], without the note about definers.
-pub async fn collect_objects(
+pub(crate) async fn collect_objects(
     session: &mut MysqlSession,
     database: &str,
     spec: &JobSpec,
@@ -204,7 +204,7 @@ async fn collect_sequences(
 }
 
 /// The object kind that represents a sequence's current value.
-pub const SEQUENCE_VALUE: &str = "sequence value";
+pub(crate) const SEQUENCE_VALUE: &str = "sequence value";
 
 fn sequence_state_sql(database: &str, name: &str) -> String {
     format!(
@@ -225,7 +225,7 @@ fn setval_statement(name: &str, state: &[Option<String>]) -> String {
 }
 
 /// Updates the sequence value objects with the source's current values.
-pub async fn refresh_sequence_values(
+pub(crate) async fn refresh_sequence_values(
     session: &mut MysqlSession,
     database: &str,
     objects: &mut [SchemaObject],
@@ -477,7 +477,7 @@ fn creation_settings(sql_mode: Option<&str>, collation: Option<&str>) -> Vec<Str
 }
 
 impl CollectedObjects {
-    pub fn note_definers(&mut self) {
+    pub(crate) fn note_definers(&mut self) {
         if !self.definers.is_empty() {
             let definers: Vec<&str> = self.definers.iter().map(String::as_str).collect();
             self.notes.push(format!(
@@ -530,7 +530,7 @@ impl CollectedObjects {
 
 /// Returns the account in ``CREATE … DEFINER=`a`@`b` …`` and the byte range of that clause. Also
 /// accepts the double quotes of `ANSI_QUOTES`.
-pub fn parse_definer(create: &str) -> Option<(&str, std::ops::Range<usize>)> {
+pub(crate) fn parse_definer(create: &str) -> Option<(&str, std::ops::Range<usize>)> {
     let start = create.find("DEFINER=")?;
     // The clause must precede the object's name.
     if create[..start].contains(['`', '"']) {
@@ -571,7 +571,7 @@ fn quoted_identifiers(sql: &str) -> BTreeSet<String> {
 }
 
 /// Collects the libraries that JavaScript routines import. Only newer MySQL versions have them.
-pub async fn collect_libraries(
+pub(crate) async fn collect_libraries(
     session: &mut MysqlSession,
     database: &str,
     found: &mut CollectedObjects,
@@ -594,7 +594,7 @@ pub async fn collect_libraries(
 
 /// Removes `database` from the library names in a routine's `USING` clause, so that they resolve in
 /// the target database. The server prints that clause on its own line.
-pub fn unqualify_libraries(create: &str, database: &str) -> String {
+pub(crate) fn unqualify_libraries(create: &str, database: &str) -> String {
     const USING: &str = "\n    LANGUAGE JAVASCRIPT\n    USING (";
     let Some((head, rest)) = create.split_once(USING) else {
         return create.to_owned();

@@ -12,7 +12,7 @@ use crate::connection::session::database_selection::{DATABASE_DENIED, UNKNOWN_DA
 use crate::connection::session::{MysqlSession, TextRow};
 
 /// Fails if the job would give a database another name. Stored programs use the names as written.
-pub fn require_same_names(spec: &JobSpec) -> Result<()> {
+pub(crate) fn require_same_names(spec: &JobSpec) -> Result<()> {
     let ends = [&spec.source, &spec.target];
     let what = if ends
         .iter()
@@ -30,7 +30,7 @@ pub fn require_same_names(spec: &JobSpec) -> Result<()> {
 }
 
 /// Reads the job's databases, followed by their objects.
-pub async fn read_objects(
+pub(crate) async fn read_objects(
     session: &mut MysqlSession,
     spec: &JobSpec,
     tables: &[TableSchema],

@@ -8,12 +8,12 @@ use crate::connection::quote::quote_ident;
 use crate::connection::session::{MysqlSession, TextRow};
 
 /// The result row of a `SHOW CREATE` statement.
-pub struct ShowCreateRow {
+pub(crate) struct ShowCreateRow {
     row: TextRow,
 }
 
 impl ShowCreateRow {
-    pub fn cell(&self, at: usize) -> Option<&str> {
+    pub(crate) fn cell(&self, at: usize) -> Option<&str> {
         self.row.get(at)?.as_deref()
     }
 }
@@ -22,7 +22,7 @@ impl ShowCreateRow {
 const OBJECT_NOT_FOUND: [u16; 5] = [1146, 1305, 1360, 1539, 4091];
 
 /// Runs `SHOW CREATE` for an object. Returns `None` if the object was dropped after it was listed.
-pub async fn show_create(
+pub(crate) async fn show_create(
     session: &mut MysqlSession,
     what: &str,
     database: &str,
@@ -32,7 +32,7 @@ pub async fn show_create(
     next_definition(session, &mut batch, what, database, name).await
 }
 
-pub fn show_create_sql(what: &str, database: &str, name: &str) -> String {
+pub(crate) fn show_create_sql(what: &str, database: &str, name: &str) -> String {
     format!(
         "SHOW CREATE {what} {}.{}",
         quote_ident(database),
@@ -41,7 +41,7 @@ pub fn show_create_sql(what: &str, database: &str, name: &str) -> String {
 }
 
 /// Like [`show_create`], if the object's [`show_create_sql`] is the next query of `batch`.
-pub async fn next_definition(
+pub(crate) async fn next_definition(
     session: &mut MysqlSession,
     batch: &mut QueryBatch,
     what: &str,

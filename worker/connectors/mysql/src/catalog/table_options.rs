@@ -4,7 +4,7 @@ use common::engine::top_level_words;
 use common::schema::{Engine, TableSchema};
 
 /// Splits a table's options from its partitioning clause.
-pub fn split_options(table: &TableSchema) -> (Vec<&str>, &str) {
+pub(crate) fn split_options(table: &TableSchema) -> (Vec<&str>, &str) {
     let all = &table.native_options;
     let start = Engine::Mysql.dialect().partitions_in(all);
     let (options, partitions) = all.split_at(start.unwrap_or(all.len()));
@@ -21,7 +21,7 @@ pub fn split_options(table: &TableSchema) -> (Vec<&str>, &str) {
 }
 
 /// Returns the table options that restore the storage `engine` of a table that was loaded as InnoDB.
-pub fn engine_options(table: &TableSchema, engine: &str) -> String {
+pub(crate) fn engine_options(table: &TableSchema, engine: &str) -> String {
     const NAMES: &str = "AVG_ROW_LENGTH CHECKSUM DELAY_KEY_WRITE KEY_BLOCK_SIZE MAX_ROWS MIN_ROWS \
         PACK_KEYS PAGE_CHECKSUM ROW_FORMAT TRANSACTIONAL";
     let mut options = format!("ENGINE={engine}");
@@ -37,7 +37,7 @@ pub fn engine_options(table: &TableSchema, engine: &str) -> String {
 }
 
 /// A partitioning clause, split into the method and the definition of each table partition.
-pub fn split_partitions(table: &TableSchema) -> (&str, Vec<&str>) {
+pub(crate) fn split_partitions(table: &TableSchema) -> (&str, Vec<&str>) {
     let (syntax, clause) = (Engine::Mysql.syntax(), split_options(table).1);
     let (method, list) =
         clause.split_at(syntax.find(clause, "(PARTITION ").unwrap_or(clause.len()));
@@ -49,7 +49,7 @@ pub fn split_partitions(table: &TableSchema) -> (&str, Vec<&str>) {
     (method, items.filter(|item| !item.is_empty()).collect())
 }
 
-pub fn partition_name(definition: &str) -> String {
+pub(crate) fn partition_name(definition: &str) -> String {
     let syntax = Engine::Mysql.syntax();
     syntax.unquote(
         top_level_words(syntax, definition)

@@ -7,7 +7,7 @@ use crate::connection::quote::{quote_ident, quote_string};
 
 /// The fields of `information_schema.COLUMNS` that determine the canonical type.
 #[derive(Clone, Debug, Default)]
-pub struct CatalogColumnType {
+pub(crate) struct CatalogColumnType {
     /// The base type name, such as `int` or `varchar`.
     pub data_type: String,
     /// The full type, such as `int(10) unsigned` or `enum('a','b')`.
@@ -19,7 +19,7 @@ pub struct CatalogColumnType {
 }
 
 /// Returns the canonical type, or `None` for an unknown type.
-pub fn canonical_type(raw: &CatalogColumnType) -> Option<CanonicalType> {
+pub(crate) fn canonical_type(raw: &CatalogColumnType) -> Option<CanonicalType> {
     let unsigned = raw.column_type.contains("unsigned") || raw.column_type.contains("zerofill");
     let int = |bits| CanonicalType::Int { bits, unsigned };
     let fraction = raw.fraction.unwrap_or(0) as u8;
@@ -80,14 +80,14 @@ fn is_spatial(word: &str) -> bool {
 }
 
 /// Returns the unescaped labels of an `ENUM` or `SET` type such as `enum('a','it''s')`.
-pub fn parse_enum_labels(column_type: &str) -> Vec<String> {
+pub(crate) fn parse_enum_labels(column_type: &str) -> Vec<String> {
     let labels = Engine::Mysql.syntax().strings(column_type);
     labels.map(|label| label.value()).collect()
 }
 
 /// A category of native column types whose values are read and written in the same way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TypeClass {
+pub(crate) enum TypeClass {
     Integer,
     Number,
     Float,
@@ -105,7 +105,7 @@ pub enum TypeClass {
 }
 
 /// Returns the category of a native type as written in DDL.
-pub fn type_class(native_type: &str) -> TypeClass {
+pub(crate) fn type_class(native_type: &str) -> TypeClass {
     let lower = native_type.trim().to_ascii_lowercase();
     let word: String = lower
         .chars()
@@ -131,7 +131,7 @@ pub fn type_class(native_type: &str) -> TypeClass {
 
 /// Normalizes a type for comparison between servers by removing differences in case and integer
 /// display width.
-pub fn normalize_type(native_type: &str) -> String {
+pub(crate) fn normalize_type(native_type: &str) -> String {
     let lower = native_type.trim().to_ascii_lowercase();
     let word: String = lower
         .chars()
@@ -160,7 +160,7 @@ pub fn normalize_type(native_type: &str) -> String {
 }
 
 /// Returns the character set of a text column if its values need conversion to UTF-8.
-pub fn non_utf8_charset(column: &Column) -> Option<&str> {
+pub(crate) fn non_utf8_charset(column: &Column) -> Option<&str> {
     let text = matches!(
         type_class(&column.native_type),
         TypeClass::Text | TypeClass::EnumOrSet
@@ -173,7 +173,7 @@ pub fn non_utf8_charset(column: &Column) -> Option<&str> {
 }
 
 /// Returns the SQL expression that reads `column` without loss in the given form.
-pub fn select_expression(column: &Column, form: CellForm) -> String {
+pub(crate) fn select_expression(column: &Column, form: CellForm) -> String {
     let name = quote_ident(&column.name);
     let canonical = form == CellForm::Canonical;
     match type_class(&column.native_type) {
@@ -215,7 +215,7 @@ fn is_zerofill(column: &Column) -> bool {
 
 /// The conversion that the server applies to input bytes when loading a column.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum LoadConversion {
+pub(crate) enum LoadConversion {
     /// The bytes are stored without conversion.
     Direct,
     /// The bytes are wrapped in an SQL expression, given as its prefix and suffix.
@@ -223,7 +223,7 @@ pub enum LoadConversion {
 }
 
 /// Returns the conversion needed to load values of the given form into `column`.
-pub fn load_conversion(column: &Column, form: CellForm) -> LoadConversion {
+pub(crate) fn load_conversion(column: &Column, form: CellForm) -> LoadConversion {
     let as_text = LoadConversion::Wrapped("CONVERT(", " USING utf8mb4)");
     let as_number = LoadConversion::Wrapped("CAST(", " AS UNSIGNED)");
     match type_class(&column.native_type) {

@@ -33,7 +33,7 @@ struct CharsetCodec {
     is_ascii: bool,
 }
 
-pub fn column_value_format(column: &Column, _: &[SchemaObject]) -> Box<dyn ValueFormat> {
+pub(crate) fn column_value_format(column: &Column, _: &[SchemaObject]) -> Box<dyn ValueFormat> {
     let native = column.native_type.to_ascii_lowercase();
     let charset = non_utf8_charset(column);
     Box::new(match (type_class(&native), &column.canonical) {

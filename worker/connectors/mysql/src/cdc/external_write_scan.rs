@@ -37,7 +37,7 @@ const MARIADB_QUERY_COMPRESSED: u8 = 165;
 
 /// The tables to watch for writes, grouped by database and matched with the server's case
 /// sensitivity.
-pub struct WatchedTables {
+pub(crate) struct WatchedTables {
     ignores_case: bool,
     names: BTreeMap<String, BTreeSet<String>>,
 }
@@ -52,7 +52,7 @@ enum ScannedTable {
 
 /// The external writes that a binlog scan found.
 #[derive(Debug, Default)]
-pub struct WriteScanResult {
+pub(crate) struct WriteScanResult {
     /// The number of external transactions that changed the watched tables.
     pub transactions: u64,
     /// One table changed by the latest external transaction, and that transaction's time.
@@ -62,7 +62,10 @@ pub struct WriteScanResult {
 }
 
 impl WatchedTables {
-    pub fn new(folds: bool, tables: impl Iterator<Item = (String, String)>) -> WatchedTables {
+    pub(crate) fn new(
+        folds: bool,
+        tables: impl Iterator<Item = (String, String)>,
+    ) -> WatchedTables {
         let mut names: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
         for (database, table) in tables {
             let fold = |name: String| if folds { name.to_lowercase() } else { name };
@@ -96,7 +99,7 @@ impl WatchedTables {
 
 /// Scans the binlog from `from` for external writes to `tables`, within a size limit and a time
 /// limit.
-pub async fn scan_external_writes(
+pub(crate) async fn scan_external_writes(
     host: &MysqlHost,
     _job: &JobUid,
     (from, identity): (&BinlogCoordinates, &str),

@@ -29,7 +29,7 @@ use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
 const APPLIER_RUNNING_COLUMN: usize = 11;
 
 /// Implements `CdcSource::continue_history`.
-pub async fn continue_history(host: &MysqlHost, history: &SourceHistory) -> Result<String> {
+pub(crate) async fn continue_history(host: &MysqlHost, history: &SourceHistory) -> Result<String> {
     prove_history(host, history).await.map_err(|mut error| {
         if matches!(error.failure.code, Code::LogLost | Code::LogUnusable) {
             error.failure.code = Code::SourceOther;
@@ -39,7 +39,7 @@ pub async fn continue_history(host: &MysqlHost, history: &SourceHistory) -> Resu
 }
 
 /// Implements `CdcSource::lineage`.
-pub async fn lineage(host: &MysqlHost, origin: &SourceOrigin) -> Result<Lineage> {
+pub(crate) async fn lineage(host: &MysqlHost, origin: &SourceOrigin) -> Result<Lineage> {
     let mut session = host.open(Role::Source, SessionUse::Read).await?;
     if server_status::server_identity(&mut session).await? == origin.start.identity {
         let current = host.instance.as_ref().and_then(|pin| pin.instance());
@@ -321,7 +321,7 @@ impl HistoryCheck {
 }
 
 /// Returns the position after the transactions in `gtids`, the value of `--from`.
-pub async fn resolve_user_gtids(host: &MysqlHost, gtids: GtidSet) -> Result<BinlogPosition> {
+pub(crate) async fn resolve_user_gtids(host: &MysqlHost, gtids: GtidSet) -> Result<BinlogPosition> {
     let text = gtids.to_string();
     find_gtids(host, gtids).await.map_err(|mut error| {
         if error.failure.code == Code::SourceOther {

@@ -21,7 +21,7 @@ const SYSTEM_DATABASE: &str = "mysql";
 /// The server's current triggers, routines and cascading foreign keys, with the objects that each
 /// one uses.
 #[derive(Debug)]
-pub struct StoredPrograms {
+pub(super) struct StoredPrograms {
     programs: Vec<StoredProgram>,
     /// The `GRANT` needed to see all triggers and routines, if some may be hidden.
     missing_grant: Option<String>,
@@ -38,7 +38,7 @@ struct StoredProgram {
 }
 
 impl StoredPrograms {
-    pub async fn load(host: &MysqlHost) -> Result<StoredPrograms> {
+    pub(super) async fn load(host: &MysqlHost) -> Result<StoredPrograms> {
         let mut session = host.open(Role::Source, SessionUse::Read).await?;
         let sql = "SELECT event_object_schema, event_object_table, trigger_schema, \
                    action_statement, sql_mode FROM information_schema.triggers WHERE trigger_name NOT \
@@ -86,7 +86,7 @@ impl StoredPrograms {
     }
 
     /// Returns the job tables that a statement may have written to, directly or indirectly.
-    pub fn affected_tables(
+    pub(crate) fn affected_tables(
         &self,
         names: &TableResolver,
         written: &DmlStatement,

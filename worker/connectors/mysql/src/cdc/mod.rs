@@ -5,14 +5,14 @@
 pub mod binlog;
 pub(crate) mod ddl_parser;
 pub mod decode;
-pub mod external_write_scan;
+pub(crate) mod external_write_scan;
 pub(crate) mod failover;
 mod indirect_writes;
-pub mod prerequisites;
+pub(crate) mod prerequisites;
 pub(crate) mod schema_trace;
 mod snapshot_visibility;
-pub mod start_position_and_lag;
-pub mod statement_classifier;
+pub(crate) mod start_position_and_lag;
+pub(crate) mod statement_classifier;
 pub mod stream;
 
 use std::sync::Arc;
@@ -45,7 +45,7 @@ use crate::connection::session::database_selection::UNKNOWN_DATABASE;
 use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
 use crate::error::NO_SUCH_TABLE;
 
-pub async fn check_cdc_support(
+pub(crate) async fn check_cdc_support(
     host: &MysqlHost,
     tables: &[TableSchema],
     spec: &JobSpec,
@@ -62,11 +62,11 @@ pub async fn start_position(host: &MysqlHost, work: CaptureSetupRequest) -> Resu
     start_position_and_lag::establish_start_position(host, work).await
 }
 
-pub async fn release_source(host: &MysqlHost, job: &JobUid) -> Result<()> {
+pub(crate) async fn release_source(host: &MysqlHost, job: &JobUid) -> Result<()> {
     start_position_and_lag::release_dump_session(host, job).await
 }
 
-pub async fn current_position(host: &MysqlHost) -> Result<Position> {
+pub(crate) async fn current_position(host: &MysqlHost) -> Result<Position> {
     let mut session = host.open(Role::Source, SessionUse::Read).await?;
     Ok(read_binlog_end(host, &mut session).await?.1.position())
 }
@@ -103,7 +103,7 @@ async fn read_binlog_end(
     Ok((status, end))
 }
 
-pub async fn read_host_info(host: &MysqlHost) -> Result<HostInfo> {
+pub(crate) async fn read_host_info(host: &MysqlHost) -> Result<HostInfo> {
     let mut session = host.open(Role::Source, SessionUse::Read).await?;
     let sql = "SELECT CAST(UNIX_TIMESTAMP(SYSDATE(6)) * 1000000 AS SIGNED), @@datadir";
     let mut cells = session
@@ -118,7 +118,7 @@ pub async fn read_host_info(host: &MysqlHost) -> Result<HostInfo> {
     })
 }
 
-pub async fn position_state(
+pub(crate) async fn position_state(
     host: &MysqlHost,
     _job: &JobUid,
     position: &Position,
@@ -157,7 +157,7 @@ async fn find_position(
     gtid_lookup::locate(host, session, &position).await
 }
 
-pub async fn resolve_position(host: &MysqlHost, text: &str) -> Result<StartPosition> {
+pub(crate) async fn resolve_position(host: &MysqlHost, text: &str) -> Result<StartPosition> {
     let mut session = host.open(Role::Source, SessionUse::Read).await?;
     let identity = server_status::server_identity(&mut session).await?;
     let mut start = match GtidSet::parse_printed(text).filter(|gtids| !gtids.is_empty()) {
@@ -172,7 +172,7 @@ pub async fn resolve_position(host: &MysqlHost, text: &str) -> Result<StartPosit
     Ok(StartPosition { position, identity })
 }
 
-pub async fn open_change_stream(
+pub(crate) async fn open_change_stream(
     host: &MysqlHost,
     request: StreamRequest,
 ) -> Result<Box<dyn ChangeStream>> {
@@ -215,7 +215,10 @@ pub(crate) async fn open_projected_stream(
     Ok(Box::new(stream))
 }
 
-pub async fn refresh_sequences(host: &MysqlHost, objects: &mut [SchemaObject]) -> Result<()> {
+pub(crate) async fn refresh_sequences(
+    host: &MysqlHost,
+    objects: &mut [SchemaObject],
+) -> Result<()> {
     if !objects.iter().any(SchemaObject::is_value) {
         return Ok(());
     }
@@ -226,7 +229,7 @@ pub async fn refresh_sequences(host: &MysqlHost, objects: &mut [SchemaObject]) -
 
 /// Confirms that an unlisted table was dropped and is not merely hidden by missing privileges.
 /// Grants outlive their table, so selecting from a dropped table reports that it does not exist.
-pub async fn confirm_table_dropped(host: &MysqlHost, table: &TableRef) -> Result<()> {
+pub(crate) async fn confirm_table_dropped(host: &MysqlHost, table: &TableRef) -> Result<()> {
     let mut session = host.open(Role::Source, SessionUse::Read).await?;
     // The change stream reports a new table by its full name.
     let (database, table) = match &table.schema {
@@ -282,7 +285,7 @@ pub async fn confirm_table_dropped(host: &MysqlHost, table: &TableRef) -> Result
     }
 }
 
-pub async fn source_auto_increments(
+pub(crate) async fn source_auto_increments(
     host: &MysqlHost,
     tables: &[&TableSchema],
 ) -> Result<Vec<Option<u64>>> {

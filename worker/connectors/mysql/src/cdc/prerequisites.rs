@@ -25,7 +25,7 @@ use crate::read::keyless_table_snapshot;
 const BINLOG_PRIVILEGE: &str = "REPLICATION SLAVE";
 
 /// Builds a permanent error, with a remedy, for a binlog that cannot be used for CDC.
-pub fn binlog_unusable_error(what: impl Into<String>, fix: impl Into<String>) -> Error {
+pub(crate) fn binlog_unusable_error(what: impl Into<String>, fix: impl Into<String>) -> Error {
     Error {
         class: ErrorClass::Permanent,
         failure: cdc_failure(what, fix),
@@ -38,7 +38,7 @@ fn cdc_failure(what: impl Into<String>, fix: impl Into<String>) -> Failure {
 
 /// Determines whether the binlog can be used for CDC of `tables`. Checks settings, privileges and
 /// tables, and reports the first category that fails.
-pub async fn check_cdc_prerequisites(
+pub(crate) async fn check_cdc_prerequisites(
     host: &MysqlHost,
     tables: &[TableSchema],
     spec: &JobSpec,
@@ -164,7 +164,7 @@ async fn check_replicated_changes_logged(session: &mut MysqlSession) -> Result<O
 /// Returns whether the server may be a replica. The result is false only if the server is known not
 /// to be one.
 #[deprecated = "cannot tell a replica from an unknown status"]
-pub async fn is_replica(session: &mut MysqlSession) -> bool {
+pub(crate) async fn is_replica(session: &mut MysqlSession) -> bool {
     !matches!(
         replica_status::is_replica(session).await,
         Ok(Probed::Known(false))
@@ -173,7 +173,7 @@ pub async fn is_replica(session: &mut MysqlSession) -> bool {
 
 /// Tests each privilege that CDC needs. Returns a failure with a single `GRANT` for all missing
 /// privileges.
-pub async fn check_cdc_privileges(
+pub(crate) async fn check_cdc_privileges(
     session: &mut MysqlSession,
     host: &MysqlHost,
     tables: &[TableSchema],
@@ -260,7 +260,7 @@ fn is_privilege_error(failed: &MysqlError) -> bool {
 
 /// Rechecks tables after a schema change. Returns a failure if the binlog does not cover them, and
 /// whether the binlog records foreign key cascades.
-pub async fn recheck_altered_tables(
+pub(crate) async fn recheck_altered_tables(
     host: &MysqlHost,
     tables: &[TableSchema],
 ) -> Result<(Option<Failure>, bool)> {
@@ -273,14 +273,14 @@ pub async fn recheck_altered_tables(
 
 /// Returns whether the binlog records rows changed by foreign key cascades. Since 9.6, MySQL
 /// executes cascades above the storage engine and logs them.
-pub async fn logs_cascades(session: &mut MysqlSession) -> Result<bool> {
+pub(crate) async fn logs_cascades(session: &mut MysqlSession) -> Result<bool> {
     let native = global_variable(session, "innodb_native_foreign_keys").await?;
     Ok(native.is_some_and(|native| native == "OFF"))
 }
 
 /// Returns a failure if storage engines, system versioning or foreign key cascades prevent CDC of
 /// any table.
-pub async fn check_cdc_tables(
+pub(crate) async fn check_cdc_tables(
     session: &mut MysqlSession,
     host: &MysqlHost,
     tables: &[TableSchema],

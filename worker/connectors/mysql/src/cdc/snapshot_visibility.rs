@@ -15,7 +15,7 @@ use super::binlog::position::{BinlogPosition, generation_of, parse_position_orde
 const NUMBER_BITS: u32 = 44;
 const NUMBER_MASK: u64 = (1 << NUMBER_BITS) - 1;
 /// The ID of a transaction whose GTID is unknown or cannot be encoded unambiguously.
-pub const UNKNOWN_ID: u64 = 0;
+pub(crate) const UNKNOWN_ID: u64 = 0;
 
 /// Returns the high bits of the IDs in a sequence. Spooled changes depend on this function.
 fn sequence_hash(sequence: &str) -> u64 {
@@ -25,14 +25,14 @@ fn sequence_hash(sequence: &str) -> u64 {
 }
 
 /// Encodes GTIDs as transaction IDs.
-pub struct TransactionIds {
+pub(super) struct TransactionIds {
     /// The sequence that each hash stands for, or `None` if several sequences share the hash.
     sequences: BTreeMap<u64, Option<String>>,
 }
 
 impl TransactionIds {
     /// `committed` must include the transactions of every snapshot from an earlier server.
-    pub fn new(committed: &GtidSet) -> TransactionIds {
+    pub(super) fn new(committed: &GtidSet) -> TransactionIds {
         let mut sequences = BTreeMap::new();
         for sequence in committed.latest().iter().map(Gtid::sequence) {
             sequences
@@ -43,7 +43,7 @@ impl TransactionIds {
         TransactionIds { sequences }
     }
 
-    pub fn encode(&self, gtid: &Gtid) -> u64 {
+    pub(super) fn encode(&self, gtid: &Gtid) -> u64 {
         let sequence = gtid.sequence();
         let hash = sequence_hash(&sequence);
         let known = self.sequences.get(&hash);

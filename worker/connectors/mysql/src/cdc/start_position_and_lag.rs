@@ -37,7 +37,7 @@ const INITIAL_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Returns the current binlog position after waiting until all changes logged before it are visible
 /// to readers.
-pub async fn establish_start_position(
+pub(crate) async fn establish_start_position(
     host: &MysqlHost,
     _work: CaptureSetupRequest,
 ) -> Result<StartPosition> {
@@ -192,7 +192,7 @@ fn open_transaction_error(open: &BlockingTransaction, count: usize) -> Error {
 }
 
 /// Tests binlog access by connecting as a replica and reading one event.
-pub async fn probe_binlog_access(host: &MysqlHost) -> Result<()> {
+pub(crate) async fn probe_binlog_access(host: &MysqlHost) -> Result<()> {
     // Use a unique replica ID. With a reused ID, the server would terminate the earlier session,
     // which takes 0.1 s.
     let probe_id = Uuid::now_v7().simple().to_string();
@@ -206,7 +206,7 @@ pub async fn probe_binlog_access(host: &MysqlHost) -> Result<()> {
 
 /// Terminates any remaining binlog dump session of the job, such as that of a stalled worker, by
 /// connecting with the same replica ID. CDC keeps no other state on the source.
-pub async fn release_dump_session(host: &MysqlHost, job: &JobUid) -> Result<()> {
+pub(crate) async fn release_dump_session(host: &MysqlHost, job: &JobUid) -> Result<()> {
     let mut session = host.open(Role::Source, SessionUse::Read).await?;
     let replicas =
         server_status::query_with_fallback(&mut session, "SHOW SLAVE HOSTS", "SHOW REPLICAS").await;
@@ -229,7 +229,7 @@ pub async fn release_dump_session(host: &MysqlHost, job: &JobUid) -> Result<()> 
 
 /// Returns how many bytes `position` lags behind the end of the binlog, and how much time and space
 /// remain before it is purged.
-pub async fn binlog_state(host: &MysqlHost, position: &Position) -> Result<LogState> {
+pub(crate) async fn binlog_state(host: &MysqlHost, position: &Position) -> Result<LogState> {
     let mut parsed = BinlogPosition::parse(&position.text)?;
     let mut session = host.open(Role::Source, SessionUse::Read).await?;
     let generation = gtid_lookup::generation(host);

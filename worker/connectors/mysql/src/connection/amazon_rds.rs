@@ -6,13 +6,13 @@ use super::session::MysqlSession;
 /// The prefix of `basedir` on Amazon RDS and Aurora.
 const RDS_BASEDIR: &str = "/rdsdbbin/";
 
-pub async fn is_rds(session: &mut MysqlSession) -> bool {
+pub(crate) async fn is_rds(session: &mut MysqlSession) -> bool {
     let basedir = session.query_value("SELECT @@basedir").await;
     basedir.is_ok_and(|basedir| basedir.is_some_and(|basedir| basedir.starts_with(RDS_BASEDIR)))
 }
 
 /// Rewrites `SET GLOBAL` and `KILL` remedies into their Amazon RDS equivalents.
-pub fn adapt_remedies(fixes: &mut [String]) {
+pub(crate) fn adapt_remedies(fixes: &mut [String]) {
     for fix in fixes {
         if let Some(setting) = fix.strip_prefix("SET GLOBAL ") {
             *fix = format!("-- set in the RDS parameter group: {setting}");

@@ -39,7 +39,7 @@ const COM_QUERY: u8 = 3;
 const NULL: u8 = 0xfb;
 
 /// A connection that reads query results directly into row batches.
-pub struct TextProtocolClient {
+pub(crate) struct TextProtocolClient {
     pub(crate) wire: BufferedSocket,
     pub(crate) capabilities: CapabilityFlags,
     host: Box<MysqlHost>,
@@ -151,7 +151,7 @@ impl SqlSession for TextProtocolClient {
 
 impl TextProtocolClient {
     /// Returns a pooled or new client with the settings for [`SessionUse::Read`].
-    pub async fn open(host: &MysqlHost) -> Result<TextProtocolClient> {
+    pub(crate) async fn open(host: &MysqlHost) -> Result<TextProtocolClient> {
         if let Some((mut client, ticket)) = host.pool.take::<TextProtocolClient>(None).await
             && client.wire.is_idle()
             && client.serves(host)
@@ -174,18 +174,18 @@ impl TextProtocolClient {
     }
 
     /// Sets the time for which the server may send nothing.
-    pub fn set_read_deadline(&mut self, deadline_ms: u64) {
+    pub(crate) fn set_read_deadline(&mut self, deadline_ms: u64) {
         self.wire.read_deadline_ms = deadline_ms;
     }
 
     /// Sets the memory budget from which long rows reserve space.
-    pub fn with_budget(mut self, reservation: MemoryReservation) -> TextProtocolClient {
+    pub(crate) fn with_budget(mut self, reservation: MemoryReservation) -> TextProtocolClient {
         self.wire.reservation = reservation;
         self
     }
 
     /// Sends a statement and reads the response up to the first row.
-    pub async fn start(&mut self, sql: &str) -> std::result::Result<(), MysqlError> {
+    pub(crate) async fn start(&mut self, sql: &str) -> std::result::Result<(), MysqlError> {
         watch_statement(&self.watch, sql);
         self.ticket.take_if(|_| pool::changes_session(sql));
         let command = [&[COM_QUERY], sql.as_bytes()].concat();
@@ -195,7 +195,10 @@ impl TextProtocolClient {
 
     /// Sends a command. Fails after a timeout or an unfinished read, whose response could otherwise be
     /// taken for that of this command.
-    pub async fn send_command(&mut self, command: &[u8]) -> std::result::Result<(), MysqlError> {
+    pub(crate) async fn send_command(
+        &mut self,
+        command: &[u8],
+    ) -> std::result::Result<(), MysqlError> {
         let sent = async {
             if !std::mem::take(&mut self.is_ready) {
                 return Err(io::Error::other("the previous statement has not finished"));
@@ -249,7 +252,7 @@ impl TextProtocolClient {
     }
 
     /// Reads the response to the next of the statements that were sent, up to the first row.
-    pub async fn read_response(&mut self) -> std::result::Result<(), MysqlError> {
+    pub(crate) async fn read_response(&mut self) -> std::result::Result<(), MysqlError> {
         own_statement_counts::record_statement(&self.host.name);
         let started = async {
             let first = read_packet(&mut self.wire).await?;
@@ -280,7 +283,7 @@ impl TextProtocolClient {
     }
 
     /// Returns the rows of a small result that has started.
-    pub async fn read_rows(&mut self) -> std::result::Result<Vec<TextRow>, MysqlError> {
+    pub(crate) async fn read_rows(&mut self) -> std::result::Result<Vec<TextRow>, MysqlError> {
         let (mut rows, mut has_ended) = (Vec::new(), self.columns == 0);
         while !has_ended {
             let mut batch = RowBatch::new(self.columns);
@@ -293,13 +296,13 @@ impl TextProtocolClient {
     }
 
     /// Runs a query with a small result, and returns the cells of all its rows.
-    pub async fn cells(&mut self, sql: &str) -> Result<TextRow> {
+    pub(crate) async fn cells(&mut self, sql: &str) -> Result<TextRow> {
         Ok(self.query_rows(sql).await?.concat())
     }
 
     /// Appends rows to `batch` until it is full, and returns true if the result has ended. `validate`
     /// validates each value, given its column index and bytes.
-    pub async fn fill(
+    pub(crate) async fn fill(
         &mut self,
         batch: &mut RowBatch,
         validate: impl Fn(usize, &[u8]) -> Result<()>,
@@ -365,7 +368,7 @@ impl TextProtocolClient {
 
     /// Ends any transaction in the background and returns the connection to the pool. The last
     /// result must have been read to its end.
-    pub fn return_to_pool(mut self) {
+    pub(crate) fn return_to_pool(mut self) {
         self.watch = SessionWatch::default();
         self.set_read_deadline(limits::TRANSFER_DEADLINE_MS);
         self.wire.reservation = MemoryReservation::default();

@@ -9,7 +9,7 @@ use connector_base::shared::connection::server_instance_pin::{number_column, tex
 use super::session::instance_identity::INSTANCE_QUERY;
 use super::session::{MysqlSession, SqlSession};
 
-pub async fn server_capacity(session: &mut MysqlSession) -> Result<ServerCapacity> {
+pub(crate) async fn server_capacity(session: &mut MysqlSession) -> Result<ServerCapacity> {
     // The session's `max_user_connections` is the account's limit, or else the global one.
     let queries = [
         "SELECT @@GLOBAL.max_connections, @@SESSION.max_user_connections, SUBSTRING_INDEX(USER(), '@', 1)",

@@ -20,7 +20,9 @@ const FRAGMENT_BYTES: u32 = 64 << 20;
 const REQUIRED_PRIMARY_KEY: &str = "REQUIRED_PRIMARY_KEY";
 
 /// Enables streaming replication for a load session on a Galera node. Call once per session.
-pub async fn enable_streaming_replication(session: &mut MysqlSession) -> Result<(), MysqlError> {
+pub(crate) async fn enable_streaming_replication(
+    session: &mut MysqlSession,
+) -> Result<(), MysqlError> {
     if !session.info.galera {
         return Ok(());
     }
@@ -40,7 +42,7 @@ pub async fn enable_streaming_replication(session: &mut MysqlSession) -> Result<
 }
 
 /// Returns the current number of Galera nodes, or 1 for a standalone server.
-pub async fn cluster_size(session: &mut MysqlSession) -> Result<u32, MysqlError> {
+pub(crate) async fn cluster_size(session: &mut MysqlSession) -> Result<u32, MysqlError> {
     if !session.info.galera {
         return Ok(1);
     }
@@ -52,7 +54,7 @@ pub async fn cluster_size(session: &mut MysqlSession) -> Result<u32, MysqlError>
 }
 
 /// A Galera setting that rejects operations that a job needs, and the statement that changes it.
-pub struct GaleraRestriction {
+pub(crate) struct GaleraRestriction {
     pub found: String,
     pub fix: String,
     /// Whether the restriction affects only tables without a primary key.
@@ -60,7 +62,7 @@ pub struct GaleraRestriction {
 }
 
 /// Returns the Galera setting that would block a job, if any.
-pub async fn find_restriction(
+pub(crate) async fn find_restriction(
     session: &mut MysqlSession,
 ) -> Result<Option<GaleraRestriction>, MysqlError> {
     if !session.info.galera {

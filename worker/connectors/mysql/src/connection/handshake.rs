@@ -96,7 +96,7 @@ impl MysqlConnectOptions {
     }
 
     /// Connects the driver. The caller sets the deadline.
-    pub async fn connect_driver(&self) -> Result<Conn> {
+    pub(crate) async fn connect_driver(&self) -> Result<Conn> {
         self.negotiate(|encrypt, password| async move {
             let password = password.as_ref().map(|password| password.expose_secret());
             // The driver drops a trailing zero from ed25519's nonce, so the right password is rejected once in 256

@@ -8,7 +8,7 @@ use connector_base::{Result, Role};
 use super::quote::{table_name, text_literal};
 use super::session::{MysqlHost, SessionUse};
 
-pub async fn read(host: &MysqlHost, table: &TableSchema) -> Result<Option<IndexProgress>> {
+pub(crate) async fn read(host: &MysqlHost, table: &TableSchema) -> Result<Option<IndexProgress>> {
     let mut session = host.open(Role::Source, SessionUse::Read).await?;
     let permille = if session.info.mariadb {
         "FLOOR(((stage - 1) * 100 + progress) * 10 / NULLIF(max_stage, 0))"

@@ -18,7 +18,7 @@ use crate::error::LOCK_WAIT_TIMEOUT;
 /// The new and old names of the replica lag column.
 const SECONDS_BEHIND: [&str; 2] = ["Seconds_Behind_Source", "Seconds_Behind_Master"];
 
-pub struct MysqlLoadProbe {
+pub(crate) struct MysqlLoadProbe {
     session: MysqlSession,
     host: MysqlHost,
     statements: StatementCounts,
@@ -45,7 +45,7 @@ impl StatementCounts {
     }
 }
 
-pub async fn open_load_probe(host: &MysqlHost) -> Result<MysqlLoadProbe> {
+pub(crate) async fn open_load_probe(host: &MysqlHost) -> Result<MysqlLoadProbe> {
     let mut session = host.open(Role::Source, SessionUse::Read).await?;
     let seconds = PROBE_LOCK_TIMEOUT.as_secs();
     let patience = format!("SET SESSION lock_wait_timeout = {seconds}");

@@ -11,7 +11,10 @@ const MAX_LISTED_SESSIONS: usize = 3;
 
 /// Describes the sessions or transactions that Sterna is waiting for. Any session with Sterna's
 /// user and database is assumed to belong to Sterna.
-pub async fn describe_blockers(host: &MysqlHost, waiting: WaitCondition) -> Result<Option<String>> {
+pub(crate) async fn describe_blockers(
+    host: &MysqlHost,
+    waiting: WaitCondition,
+) -> Result<Option<String>> {
     let mut session = host.open(Role::Source, SessionUse::Read).await?;
     let (database, mariadb) = (text_literal(&host.database), session.info.mariadb);
     let job_sessions = format!(

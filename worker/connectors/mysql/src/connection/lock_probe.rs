@@ -26,7 +26,7 @@ const QUERY_TIMEOUT: u16 = 3024;
 const TABLES_PER_QUERY: usize = 64;
 /// Opening more tables at every poll would flush the server's table cache: 3,000 tables take 275 ms,
 /// but 1,200 only 15 ms.
-pub const ALWAYS_PROBED_MAX: usize = 512;
+pub(crate) const ALWAYS_PROBED_MAX: usize = 512;
 /// More tables are probed for this long after any DDL statement has begun, and at this interval.
 const FULL_PROBE_PERIOD: Duration = Duration::from_secs(10);
 
@@ -293,7 +293,7 @@ fn has_innodb_lock_waits(session: &MysqlSession) -> bool {
 }
 
 /// Implements `Connector::lock_visibility_fixes`.
-pub async fn visibility_fixes(host: &MysqlHost) -> Result<Vec<String>> {
+pub(crate) async fn visibility_fixes(host: &MysqlHost) -> Result<Vec<String>> {
     let mut session = host.open(Role::Target, SessionUse::Read).await?;
     let (account, mut fixes) = (current_account(&mut session).await?, Vec::new());
     let mut required = vec![("information_schema.innodb_trx", "PROCESS ON *.*")];

@@ -17,7 +17,7 @@ const TRX_CACHE_IDLE_TIME: Duration = Duration::from_millis(120);
 
 /// An open InnoDB transaction.
 #[derive(Clone, Debug)]
-pub struct InnodbTransaction {
+pub(crate) struct InnodbTransaction {
     /// The InnoDB transaction ID, which is unique only after the transaction has written.
     pub id: u64,
     /// The connection ID, or 0 for a prepared transaction whose session has disconnected.
@@ -39,7 +39,7 @@ impl InnodbTransaction {
 /// Returns other sessions' open transactions as of a time after this call began. To rule out cached
 /// data, it starts a transaction and polls until that one is listed. The session must not be in a
 /// transaction.
-pub async fn list_fresh(session: &mut MysqlSession) -> Result<Vec<InnodbTransaction>> {
+pub(crate) async fn list_fresh(session: &mut MysqlSession) -> Result<Vec<InnodbTransaction>> {
     session
         .run("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
         .await?;
@@ -67,7 +67,7 @@ pub async fn list_fresh(session: &mut MysqlSession) -> Result<Vec<InnodbTransact
 }
 
 /// Waits up to `patience` for the transactions in `left` to end, and returns whether they did.
-pub async fn wait_until_ended(
+pub(crate) async fn wait_until_ended(
     session: &mut MysqlSession,
     mut left: Vec<InnodbTransaction>,
     patience: Duration,
@@ -84,12 +84,12 @@ pub async fn wait_until_ended(
 }
 
 /// Returns the remedy that ends a session with an open transaction.
-pub fn kill_remedy(session_id: impl std::fmt::Display) -> String {
+pub(crate) fn kill_remedy(session_id: impl std::fmt::Display) -> String {
     format!("KILL {session_id} -- only if its transaction may be rolled back")
 }
 
 /// Returns the server's cached list of open transactions, which may be arbitrarily stale.
-pub async fn list_cached(session: &mut MysqlSession) -> Result<Vec<InnodbTransaction>> {
+pub(crate) async fn list_cached(session: &mut MysqlSession) -> Result<Vec<InnodbTransaction>> {
     let sql = "SELECT trx_id, trx_mysql_thread_id, trx_rows_modified, trx_started FROM \
                information_schema.innodb_trx";
     let open = |row: Vec<Option<String>>| {

@@ -11,15 +11,18 @@ use mysql_common::proto::codec::{self, CompDecoder};
 
 /// Maximum payload length of a packet. A payload of exactly this length continues in the next
 /// packet.
-pub const PACKET_MAX: usize = 0xff_ffff;
-pub const HEADER: usize = 4;
+pub(crate) const PACKET_MAX: usize = 0xff_ffff;
+pub(crate) const HEADER: usize = 4;
 /// The first byte of an OK packet.
-pub const OK: u8 = 0x00;
-pub const END: u8 = 0xfe;
-pub const ERROR: u8 = 0xff;
+pub(crate) const OK: u8 = 0x00;
+pub(crate) const END: u8 = 0xfe;
+pub(crate) const ERROR: u8 = 0xff;
 
 /// Parses an ERR packet into a driver error.
-pub fn parse_error_packet(packet: &[u8], capabilities: CapabilityFlags) -> mysql_async::Error {
+pub(crate) fn parse_error_packet(
+    packet: &[u8],
+    capabilities: CapabilityFlags,
+) -> mysql_async::Error {
     match ParseBuf(packet).parse::<ErrPacket>(capabilities) {
         Ok(ErrPacket::Error(error)) => error.into(),
         _ => io::Error::from(io::ErrorKind::InvalidData).into(),
@@ -27,7 +30,7 @@ pub fn parse_error_packet(packet: &[u8], capabilities: CapabilityFlags) -> mysql
 }
 
 /// Sends a payload without compression, as during authentication.
-pub async fn send_packet(
+pub(crate) async fn send_packet(
     wire: &mut BufferedSocket,
     sequence: u8,
     mut payload: &[u8],
@@ -38,7 +41,10 @@ pub async fn send_packet(
 }
 
 /// Returns the bytes that send `command` on an authenticated connection.
-pub fn frame_command(mut command: &[u8], capabilities: CapabilityFlags) -> io::Result<BytesMut> {
+pub(crate) fn frame_command(
+    mut command: &[u8],
+    capabilities: CapabilityFlags,
+) -> io::Result<BytesMut> {
     let mut packets = BytesMut::new();
     codec::packet_to_chunks(0, &mut command, &mut packets);
     if !capabilities.contains(CapabilityFlags::CLIENT_COMPRESS) {
@@ -51,14 +57,14 @@ pub fn frame_command(mut command: &[u8], capabilities: CapabilityFlags) -> io::R
 }
 
 /// The `FrameDecoder` of the compressed protocol.
-pub fn decompress_frame(frames: &mut BytesMut, packets: &mut BytesMut) -> io::Result<bool> {
+pub(crate) fn decompress_frame(frames: &mut BytesMut, packets: &mut BytesMut) -> io::Result<bool> {
     // The decoder consumes nothing of an incomplete frame, so its state need not be kept.
     let decoded = CompDecoder::Idle.decode(frames, packets, PACKET_MAX);
     Ok(decoded.map_err(io::Error::other)?.is_some())
 }
 
 /// Reads the next payload, reassembling it if it spans several packets.
-pub async fn read_packet(wire: &mut BufferedSocket) -> io::Result<Vec<u8>> {
+pub(crate) async fn read_packet(wire: &mut BufferedSocket) -> io::Result<Vec<u8>> {
     let mut packet = Vec::new();
     loop {
         wire.fill_to(HEADER).await?;
@@ -79,6 +85,6 @@ pub async fn read_packet(wire: &mut BufferedSocket) -> io::Result<Vec<u8>> {
     }
 }
 
-pub fn payload_length(header: &[u8]) -> usize {
+pub(crate) fn payload_length(header: &[u8]) -> usize {
     usize::from(header[0]) | usize::from(header[1]) << 8 | usize::from(header[2]) << 16
 }

@@ -17,7 +17,7 @@ use crate::error::MysqlError;
 /// # Errors
 ///
 /// Any failure other than a missing privilege.
-pub async fn classify_probe<T>(
+pub(crate) async fn classify_probe<T>(
     session: &mut dyn SqlSession,
     result: std::result::Result<T, MysqlError>,
     subject: &str,
@@ -34,7 +34,7 @@ pub async fn classify_probe<T>(
 
 /// Builds the result for a `subject` that is hidden without `privilege`, which is written as in
 /// `PROCESS ON *.*`.
-pub async fn needs_privilege(
+pub(crate) async fn needs_privilege(
     session: &mut dyn SqlSession,
     subject: &str,
     privilege: &str,
@@ -47,7 +47,7 @@ pub async fn needs_privilege(
 }
 
 /// The output of `SHOW GRANTS`.
-pub struct Grants {
+pub(crate) struct Grants {
     granted: Vec<Grant>,
     /// MySQL's partial revokes.
     revoked: Vec<Grant>,
@@ -89,13 +89,13 @@ fn scopes<'a>(grants: &'a [Grant], privilege: &'a str) -> impl Iterator<Item = &
 
 impl Grants {
     /// Reads the privileges of the session, including those of its active roles.
-    pub async fn current(session: &mut MysqlSession) -> Result<Grants> {
+    pub(crate) async fn current(session: &mut MysqlSession) -> Result<Grants> {
         let rows = session.query_rows("SHOW GRANTS").await?;
         let lines = Vec::from_iter(rows.into_iter().flatten().flatten());
         Ok(Grants::parse(&lines, session.info.mariadb))
     }
 
-    pub fn parse(lines: &[String], mariadb: bool) -> Grants {
+    pub(crate) fn parse(lines: &[String], mariadb: bool) -> Grants {
         let all = |verb, preposition| {
             Vec::from_iter(
                 lines
@@ -112,7 +112,7 @@ impl Grants {
     }
 
     /// Returns whether the privilege is held on every database.
-    pub fn on_server(&self, privilege: &str) -> bool {
+    pub(crate) fn on_server(&self, privilege: &str) -> bool {
         // Managed services revoke privileges on the system databases, which hold no user objects.
         let is_system = |scope: &str| ["`mysql`.*", "`sys`.*"].contains(&scope);
         scopes(&self.granted, privilege).any(|scope| scope == "*.*")
@@ -120,7 +120,7 @@ impl Grants {
     }
 
     /// Returns whether the privilege is held on all of `database`.
-    pub fn on_database(&self, privilege: &str, database: &str) -> bool {
+    pub(crate) fn on_database(&self, privilege: &str, database: &str) -> bool {
         let db_scope = format!("{}.*", quote_ident(database)).to_lowercase();
         // MySQL lists a role's wildcard grant as the user's own, but does not apply it (9.7).
         let trusts_wildcards = self.mariadb || !self.has_roles;
@@ -134,7 +134,7 @@ impl Grants {
     }
 
     /// Returns whether the privilege is held on one table or view.
-    pub fn on_table(&self, privilege: &str, database: &str, table: &str) -> bool {
+    pub(crate) fn on_table(&self, privilege: &str, database: &str, table: &str) -> bool {
         let name = format!("{}.{}", quote_ident(database), quote_ident(table)).to_lowercase();
         self.on_database(privilege, database)
             || scopes(&self.granted, privilege).any(|scope| scope == name)
@@ -142,7 +142,7 @@ impl Grants {
 
     /// Returns whether the privilege might be held anywhere in `database`. Use only for early checks
     /// of statements that would fail anyway without it.
-    pub fn might_allow(&self, privilege: &str, database: &str) -> bool {
+    pub(crate) fn might_allow(&self, privilege: &str, database: &str) -> bool {
         let prefix = format!("{}.", quote_ident(database)).to_lowercase();
         let whole = format!("{prefix}*");
         self.on_database(privilege, database)
@@ -151,13 +151,13 @@ impl Grants {
     }
 
     /// Returns whether the account has roles. Only [`Grants::current`] includes their privileges.
-    pub fn has_roles(&self) -> bool {
+    pub(crate) fn has_roles(&self) -> bool {
         self.has_roles
     }
 }
 
 /// Matches `name` against a `LIKE` pattern, as used for database names in grants.
-pub fn matches_like(pattern: &str, name: &str) -> bool {
+pub(crate) fn matches_like(pattern: &str, name: &str) -> bool {
     let (mut symbols, mut letters) = (pattern.chars(), name.chars());
     match (symbols.next(), letters.next()) {
         // A backslash escapes the next character. MariaDB displays it doubled.

@@ -8,12 +8,12 @@ use common::schema::{TableRef, TableSchema};
 use common::sql::lexer::read_quoted;
 
 /// Quotes an identifier with backticks.
-pub fn quote_ident(name: &str) -> String {
+pub(crate) fn quote_ident(name: &str) -> String {
     format!("`{}`", name.replace('`', "``"))
 }
 
 /// Returns a comma-separated list of quoted identifiers.
-pub fn quote_idents<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
+pub(crate) fn quote_idents<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
     names
         .into_iter()
         .map(quote_ident)
@@ -22,12 +22,12 @@ pub fn quote_idents<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
 }
 
 /// Returns the table's database, or `default` if the table specifies none.
-pub fn database_of<'a>(default: &'a str, table: &'a TableSchema) -> &'a str {
+pub(crate) fn database_of<'a>(default: &'a str, table: &'a TableSchema) -> &'a str {
     table.schema.as_deref().unwrap_or(default)
 }
 
 /// Returns the quoted, database-qualified name of a table.
-pub fn table_name(default: &str, table: &TableSchema) -> String {
+pub(crate) fn table_name(default: &str, table: &TableSchema) -> String {
     format!(
         "{}.{}",
         quote_ident(database_of(default, table)),
@@ -36,19 +36,19 @@ pub fn table_name(default: &str, table: &TableSchema) -> String {
 }
 
 /// Returns the quoted name of a table, with its database only if it specifies one.
-pub fn quote_relative(table: &TableRef) -> String {
+pub(crate) fn quote_relative(table: &TableRef) -> String {
     let parts = table.schema.iter().chain([&table.name]);
     Vec::from_iter(parts.map(|it| quote_ident(it))).join(".")
 }
 
 /// Returns a utf8mb4 string literal in hexadecimal form.
-pub fn text_literal(value: &str) -> String {
+pub(crate) fn text_literal(value: &str) -> String {
     charset_literal(value.as_bytes(), "utf8mb4")
 }
 
 /// Returns a quoted string literal for places that allow no introducer, such as comments and
 /// defaults. It relies on the session using utf8mb4 and backslash escapes.
-pub fn quote_string(value: &str) -> String {
+pub(crate) fn quote_string(value: &str) -> String {
     let mut literal = String::with_capacity(value.len() + 2);
     literal.push('\'');
     for character in value.chars() {
@@ -65,7 +65,7 @@ pub fn quote_string(value: &str) -> String {
 
 /// Returns a hexadecimal literal with the introducer for `charset`, which may be
 /// `push_binary_literal`.
-pub fn charset_literal(bytes: &[u8], charset: &str) -> String {
+pub(crate) fn charset_literal(bytes: &[u8], charset: &str) -> String {
     debug_assert!(
         charset
             .bytes()
@@ -76,7 +76,7 @@ pub fn charset_literal(bytes: &[u8], charset: &str) -> String {
 
 /// Returns a string literal for a number, date or time. Input with quotes, backslashes or
 /// non-printable bytes is encoded in hexadecimal, so that the server safely rejects it.
-pub fn scalar_literal(bytes: &[u8]) -> String {
+pub(crate) fn scalar_literal(bytes: &[u8]) -> String {
     let safe = |b: &u8| matches!(b, b' '..=b'~') && !matches!(b, b'\'' | b'\\');
     match std::str::from_utf8(bytes) {
         Ok(value) if bytes.iter().all(safe) => format!("'{value}'"),
@@ -89,7 +89,7 @@ pub fn scalar_literal(bytes: &[u8]) -> String {
 
 /// Appends `bytes` as an escaped binary string, which is shorter and faster to parse than
 /// hexadecimal. Requires `NO_BACKSLASH_ESCAPES` to be off, as it is in Sterna's sessions.
-pub fn push_binary_literal(bytes: &[u8], out: &mut Vec<u8>) {
+pub(crate) fn push_binary_literal(bytes: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(b"_binary'");
     let mut rest = bytes;
     while let Some(at) = memchr::memchr3(0, b'\'', b'\\', rest) {
@@ -106,7 +106,7 @@ pub fn push_binary_literal(bytes: &[u8], out: &mut Vec<u8>) {
 }
 
 /// Converts SQL text to a string, rewriting literals that are not valid UTF-8 in hexadecimal.
-pub fn sql_to_utf8(bytes: Vec<u8>) -> String {
+pub(crate) fn sql_to_utf8(bytes: Vec<u8>) -> String {
     let bytes = match String::from_utf8(bytes) {
         Ok(text) => return text,
         Err(error) => error.into_bytes(),
@@ -136,7 +136,7 @@ pub fn sql_to_utf8(bytes: Vec<u8>) -> String {
 
 /// Parses the quoted string or identifier at the start of `literal`. Returns its unescaped bytes
 /// and its length including the quotes.
-pub fn parse_quoted(literal: &[u8]) -> (Vec<u8>, usize) {
+pub(crate) fn parse_quoted(literal: &[u8]) -> (Vec<u8>, usize) {
     read_quoted(literal, literal.starts_with(b"'"))
 }
 

@@ -8,7 +8,9 @@ use super::session::{SqlSession, TextRow};
 use crate::error::SYNTAX_ERROR;
 
 /// Returns one status row per replication channel, whether running or stopped.
-pub async fn replication_channels(session: &mut dyn SqlSession) -> Result<Probed<Vec<TextRow>>> {
+pub(crate) async fn replication_channels(
+    session: &mut dyn SqlSession,
+) -> Result<Probed<Vec<TextRow>>> {
     // MariaDB's plain SHOW SLAVE STATUS omits named connections.
     let (sql, privilege) = if session.info().mariadb {
         ("SHOW ALL SLAVES STATUS", "SLAVE MONITOR ON *.*")
@@ -32,7 +34,7 @@ pub async fn replication_channels(session: &mut dyn SqlSession) -> Result<Probed
 }
 
 /// Returns whether any replication channel is configured.
-pub async fn is_replica(session: &mut dyn SqlSession) -> Result<Probed<bool>> {
+pub(crate) async fn is_replica(session: &mut dyn SqlSession) -> Result<Probed<bool>> {
     let unknown = match replication_channels(session).await? {
         Probed::Known(channels) => return Ok(Probed::Known(!channels.is_empty())),
         Probed::Unknown(unknown) => unknown,
@@ -59,7 +61,10 @@ pub async fn is_replica(session: &mut dyn SqlSession) -> Result<Probed<bool>> {
 }
 
 /// Returns whether a global status variable is greater than zero.
-pub async fn status_is_nonzero(session: &mut dyn SqlSession, variable: &str) -> Result<bool> {
+pub(crate) async fn status_is_nonzero(
+    session: &mut dyn SqlSession,
+    variable: &str,
+) -> Result<bool> {
     let sql = format!(
         "SHOW GLOBAL STATUS WHERE Variable_name = {}",
         text_literal(variable)

@@ -12,16 +12,16 @@ use super::quote::{quote_ident, quote_string};
 use super::session::{MysqlHost, MysqlSession, SessionUse};
 
 /// A session that is closed after use, so that no job inherits its settings.
-pub struct MysqlScratch(MysqlSession);
+pub(crate) struct MysqlScratch(MysqlSession);
 
 impl MysqlScratch {
-    pub async fn open_server(host: &MysqlHost) -> Result<MysqlScratch> {
+    pub(crate) async fn open_server(host: &MysqlHost) -> Result<MysqlScratch> {
         Ok(MysqlScratch(
             host.open_new(Role::Target, SessionUse::Ddl).await?,
         ))
     }
 
-    pub async fn open_client(host: &MysqlHost) -> Result<MysqlScratch> {
+    pub(crate) async fn open_client(host: &MysqlHost) -> Result<MysqlScratch> {
         scratch_job(&host.database)?;
         let mut client = MysqlScratch::open_server(host).await?;
         let select_database = format!("USE {}", quote_ident(&host.database));

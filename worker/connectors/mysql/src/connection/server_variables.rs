@@ -4,7 +4,7 @@ use super::session::{MysqlSession, SqlSession};
 use crate::error::MysqlError;
 
 /// Reads all global variables at once, for a short-lived session that checks many of them.
-pub async fn cache_global_variables(session: &mut MysqlSession) -> Result<(), MysqlError> {
+pub(crate) async fn cache_global_variables(session: &mut MysqlSession) -> Result<(), MysqlError> {
     let rows = match session.query_rows("SHOW GLOBAL VARIABLES").await {
         // Each check then reports the server's error for its own variable.
         Err(failed) if failed.number != 0 => return Ok(()),
@@ -19,7 +19,7 @@ pub async fn cache_global_variables(session: &mut MysqlSession) -> Result<(), My
 }
 
 /// Returns the value of a global variable, or `None` if the server does not have it.
-pub async fn global_variable(
+pub(crate) async fn global_variable(
     session: &mut MysqlSession,
     name: &str,
 ) -> Result<Option<String>, MysqlError> {
@@ -32,7 +32,7 @@ pub async fn global_variable(
 }
 
 /// Returns the session's account as `'user'@'host'`, for use in `GRANT` statements.
-pub async fn current_account(session: &mut dyn SqlSession) -> Result<String, MysqlError> {
+pub(crate) async fn current_account(session: &mut dyn SqlSession) -> Result<String, MysqlError> {
     let user = session.query_value("SELECT CURRENT_USER()").await?;
     let user = user.unwrap_or_default();
     Ok(match user.rsplit_once('@') {
@@ -47,7 +47,7 @@ fn quote_account_part(words: &str) -> String {
 }
 
 /// Makes the server abort each later query of the session after `limit`.
-pub async fn limit_query_time(
+pub(crate) async fn limit_query_time(
     session: &mut dyn SqlSession,
     limit: std::time::Duration,
 ) -> Result<(), MysqlError> {

@@ -4,7 +4,7 @@
 use connector_base::shared::lock_yield::SessionWatch;
 
 /// Reports the start of `sql`, and the tables that it names with their database.
-pub fn watch_statement(watch: &SessionWatch, sql: &str) {
+pub(crate) fn watch_statement(watch: &SessionWatch, sql: &str) {
     watch.set_active();
     named_tables(sql).for_each(|name| watch.add_table(name));
     let writes = ["LOAD DATA ", "INSERT INTO ", "UPDATE `", "DELETE "];
@@ -39,7 +39,7 @@ fn split_identifier(text: &str) -> Option<(&str, &str)> {
 }
 
 /// Converts a quoted name to the table's name in a job.
-pub fn full_name(quoted: &str, default_database: &str) -> Option<String> {
+pub(super) fn full_name(quoted: &str, default_database: &str) -> Option<String> {
     let (database, table) = split_name(quoted)?;
     let [database, table] = [database, table].map(|it| it[1..it.len() - 1].replace("``", "`"));
     Some(if database == default_database {
@@ -50,7 +50,7 @@ pub fn full_name(quoted: &str, default_database: &str) -> Option<String> {
 }
 
 /// Returns whether another program's statement contains the name of the table `quoted`.
-pub fn mentions_table(sql: &str, default_database: &str, quoted: &str) -> bool {
+pub(crate) fn mentions_table(sql: &str, default_database: &str, quoted: &str) -> bool {
     let Some(name) = full_name(quoted, default_database) else {
         return false;
     };

@@ -16,14 +16,14 @@ const SNAPSHOTS_WAIT: Duration = Duration::from_secs(5);
 const NAMED_MAX: u32 = 5;
 
 /// A session with an open write transaction.
-pub struct ActiveWriter {
+pub(super) struct ActiveWriter {
     pub session_id: String,
     /// The session's ID, user, database, command and transaction start time, for messages.
     pub description: String,
 }
 
 /// Returns the descriptions of the sessions that [`list_writers`] finds.
-pub async fn describe_writers(
+pub(crate) async fn describe_writers(
     session: &mut MysqlSession,
     older_than_s: u32,
 ) -> Result<Vec<String>> {
@@ -32,7 +32,7 @@ pub async fn describe_writers(
 }
 
 /// Lists write transactions that have been open for at least `older_than_s` seconds, oldest first.
-pub async fn list_writers(
+pub(crate) async fn list_writers(
     session: &mut MysqlSession,
     older_than_s: u32,
 ) -> Result<Vec<ActiveWriter>> {
@@ -40,7 +40,7 @@ pub async fn list_writers(
 }
 
 /// Like [`list_writers`], for the transactions `t` of the sessions `p` that satisfy `condition`.
-pub async fn list_transactions(
+pub(super) async fn list_transactions(
     session: &mut MysqlSession,
     condition: &str,
     older_than_s: u32,
@@ -67,7 +67,10 @@ pub async fn list_transactions(
 }
 
 /// Waits for all currently open write transactions to end, and fails on timeout.
-pub async fn wait_for_writers(session: &mut MysqlSession, work: &WriteBlockRequest) -> Result<()> {
+pub(crate) async fn wait_for_writers(
+    session: &mut MysqlSession,
+    work: &WriteBlockRequest,
+) -> Result<()> {
     let mut open = open_transactions::list_fresh(session).await?;
     // Transactions without a session are prepared, and are awaited separately.
     open.retain(|open| open.has_written && open.session != 0);
@@ -82,7 +85,7 @@ pub async fn wait_for_writers(session: &mut MysqlSession, work: &WriteBlockReque
 /// Waits a limited time for the currently open transactions to end. A snapshot older than the
 /// control table cannot read it, so the trigger would fail that transaction's first write with
 /// error 1412.
-pub async fn wait_for_old_snapshots(session: &mut MysqlSession) -> Result<()> {
+pub(crate) async fn wait_for_old_snapshots(session: &mut MysqlSession) -> Result<()> {
     let mut open = open_transactions::list_fresh(session).await?;
     open.retain(|open| open.session != 0);
     open_transactions::wait_until_ended(session, open, SNAPSHOTS_WAIT).await?;

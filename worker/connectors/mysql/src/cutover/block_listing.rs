@@ -14,7 +14,7 @@ use crate::connection::session::host_state::{CONTROL_TABLE, find_control_tables}
 use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
 use crate::error::NO_SUCH_TABLE;
 
-pub async fn list(host: &MysqlHost, role: Role) -> Result<WriteBlockListing> {
+pub(super) async fn list(host: &MysqlHost, role: Role) -> Result<WriteBlockListing> {
     list_in(
         &mut host.open(role, SessionUse::Read).await?,
         &host.database,
@@ -23,7 +23,7 @@ pub async fn list(host: &MysqlHost, role: Role) -> Result<WriteBlockListing> {
 }
 
 /// Implements `WriteBlocker::covering_gates`.
-pub async fn list_covering(host: &MysqlHost, role: Role) -> Result<WriteBlockListing> {
+pub(crate) async fn list_covering(host: &MysqlHost, role: Role) -> Result<WriteBlockListing> {
     let mut session = host.open(role, SessionUse::Read).await?;
     let mut databases = Vec::from_iter(host.selection.is_none().then(|| host.database.clone()));
     for (name, covers_others) in find_control_tables(&mut session).await? {

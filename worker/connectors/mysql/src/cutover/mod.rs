@@ -615,7 +615,7 @@ async fn remove_write_block(host: &MysqlHost, work: &WriteBlockRequest) -> Resul
 
 /// Returns the statements that drop a table's write-blocking triggers. A table with triggers cannot
 /// be renamed into another database.
-pub async fn drop_trigger_statements(
+pub(crate) async fn drop_trigger_statements(
     session: &mut MysqlSession,
     database: &str,
     table: &str,

@@ -31,7 +31,7 @@ use crate::error::NO_SUCH_TABLE;
 /// variable.
 const CLAIMED: u8 = 5;
 
-pub async fn enable_read_only(
+pub(crate) async fn enable_read_only(
     session: &mut MysqlSession,
     host: &MysqlHost,
     work: &WriteBlockRequest,
@@ -116,7 +116,7 @@ async fn find_conflicting_claim(
 }
 
 /// Turns `read_only` off. Returns false without changing anything if this job did not turn it on.
-pub async fn disable_read_only(
+pub(crate) async fn disable_read_only(
     session: &mut MysqlSession,
     host: &MysqlHost,
     work: &WriteBlockRequest,
@@ -214,7 +214,7 @@ async fn find_unsuitable_server(
 
 /// Checks that the user can persistently enable `read_only` and still write, and reports other
 /// accounts that can bypass it.
-pub async fn check_read_only_method(
+pub(crate) async fn check_read_only_method(
     session: &mut MysqlSession,
     host: &MysqlHost,
     work: &WriteBlockRequest,

@@ -36,7 +36,7 @@ const LONG_SECONDS: u32 = 10;
 const PREPARED_GRACE_PERIOD: Duration = Duration::from_millis(300);
 
 /// Runs the cutover readiness checks for the old or new side, without changing anything.
-pub async fn run_cutover_checks(
+pub(crate) async fn run_cutover_checks(
     host: &MysqlHost,
     work: &WriteBlockRequest,
     scope: &BlockScope,
@@ -412,7 +412,7 @@ impl<'a> MysqlCutoverChecker<'a> {
 }
 
 /// Converts a trigger DDL error, adding the `log_bin_trust_function_creators` remedy if it applies.
-pub fn with_trust_remedy(failed: MysqlError) -> Error {
+pub(crate) fn with_trust_remedy(failed: MysqlError) -> Error {
     let mut error = failed.error;
     if failed.number == BINLOG_REQUIRES_SUPER {
         error.failure.fixes.push(TRUST_FUNCTION_CREATORS.to_owned());
@@ -421,7 +421,7 @@ pub fn with_trust_remedy(failed: MysqlError) -> Error {
 }
 
 /// Describes the prepared XA transactions that do not belong to Sterna.
-pub async fn list_external_prepared(session: &mut MysqlSession) -> Result<Vec<String>> {
+pub(crate) async fn list_external_prepared(session: &mut MysqlSession) -> Result<Vec<String>> {
     let rows = session.query_rows("XA RECOVER").await?;
     // Columns: formatID, gtrid_length, bqual_length, data.
     let name = |row: Vec<Option<String>>| {

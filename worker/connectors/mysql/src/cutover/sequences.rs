@@ -113,7 +113,7 @@ async fn list_sequences(session: &mut MysqlSession) -> Result<Vec<TableRef>> {
 }
 
 /// Implements `Connector::sequences`.
-pub async fn list_named(host: &MysqlHost, role: Role) -> Result<Vec<Sequence>> {
+pub(crate) async fn list_named(host: &MysqlHost, role: Role) -> Result<Vec<Sequence>> {
     let mut session = host.open(role, SessionUse::Read).await?;
     let names = list_sequences(&mut session).await?;
     Ok(Vec::from_iter(names.into_iter().map(|name| {
@@ -153,7 +153,7 @@ pub(super) async fn query_each(
 }
 
 /// Implements `Connector::sequence_states`.
-pub async fn read_states(
+pub(crate) async fn read_states(
     host: &MysqlHost,
     role: Role,
     names: &[TableRef],
@@ -173,7 +173,7 @@ pub async fn read_states(
 }
 
 /// Implements `Connector::advance_sequences`. `SETVAL` takes only constants, so they are queried first.
-pub async fn advance_named(
+pub(crate) async fn advance_named(
     host: &MysqlHost,
     role: Role,
     advances: &[SequenceAdvance],
@@ -196,7 +196,7 @@ pub async fn advance_named(
 
 /// Moves the target's sequences past the values of their columns. A point-in-time restore has only
 /// an earlier value of a sequence that was dropped or restarted later.
-pub async fn advance_past_rows(host: &MysqlHost, tables: &[TablePlan]) -> Result<()> {
+pub(crate) async fn advance_past_rows(host: &MysqlHost, tables: &[TablePlan]) -> Result<()> {
     let mut columns = Vec::new();
     for table in tables.iter().map(|plan| &plan.target) {
         for column in &table.columns {
@@ -291,7 +291,7 @@ fn next_value_query(host: &MysqlHost, advance: &SequenceAdvance) -> String {
 }
 
 /// Returns the next value of every `AUTO_INCREMENT` counter and sequence.
-pub async fn read_next_values(
+pub(crate) async fn read_next_values(
     host: &MysqlHost,
     work: &WriteBlockRequest,
 ) -> Result<Vec<SequenceValue>> {
@@ -332,7 +332,7 @@ pub async fn read_next_values(
 }
 
 /// Describes the `AUTO_INCREMENT` and sequence-backed columns under the server's default settings.
-pub async fn read_key_generators(
+pub(crate) async fn read_key_generators(
     host: &MysqlHost,
     work: &WriteBlockRequest,
 ) -> Result<Vec<KeyGenerator>> {
@@ -372,7 +372,7 @@ pub async fn read_key_generators(
 
 /// Advances `AUTO_INCREMENT` counters and sequences to `values`, never backwards. InnoDB itself
 /// keeps counters above the existing rows.
-pub async fn advance_next_values(
+pub(crate) async fn advance_next_values(
     host: &MysqlHost,
     work: &WriteBlockRequest,
     values: &[SequenceValue],

@@ -48,7 +48,7 @@ async fn read_sequences(
 }
 
 /// Implements `WriteBlocker::auto_increment_series`.
-pub async fn read_series(host: &MysqlHost) -> Result<(u64, u64)> {
+pub(crate) async fn read_series(host: &MysqlHost) -> Result<(u64, u64)> {
     let mut session = host.open(Role::Target, SessionUse::Read).await?;
     let sql = "SELECT @@GLOBAL.auto_increment_offset, @@GLOBAL.auto_increment_increment";
     let row = session.query_row(sql).await?.unwrap_or_default();
@@ -57,7 +57,7 @@ pub async fn read_series(host: &MysqlHost) -> Result<(u64, u64)> {
 }
 
 /// Implements `WriteBlocker::shard_sequences`.
-pub async fn list(
+pub(super) async fn list(
     host: &MysqlHost,
     role: Role,
     tables: &[TableSchema],
@@ -80,7 +80,7 @@ pub async fn list(
 }
 
 /// Implements `WriteBlocker::interleave_sequences`.
-pub async fn interleave(
+pub(super) async fn interleave(
     host: &MysqlHost,
     work: &WriteBlockRequest,
     changes: &[SeriesChange],
@@ -104,7 +104,7 @@ pub async fn interleave(
 }
 
 /// Implements `WriteBlocker::interleave_script`. `SETVAL` takes only constants.
-pub fn script(change: &SeriesChange) -> String {
+pub(super) fn script(change: &SeriesChange) -> String {
     let name = &change.sequence.sql_name;
     change.script(&format!(
         "SELECT next_not_cached_value, cycle_count INTO @v, @c FROM {name}; \
@@ -116,7 +116,7 @@ pub fn script(change: &SeriesChange) -> String {
 
 /// Rounds `values` up to values that their sequences generate, because `SETVAL` would change the offset.
 /// A merged source that has its own range ignores a value beyond it, which would exhaust the sequence.
-pub async fn round_to_series(
+pub(crate) async fn round_to_series(
     host: &MysqlHost,
     work: &WriteBlockRequest,
     values: &mut [SequenceValue],

@@ -39,7 +39,10 @@ impl BinlogBaseline {
 
 /// Returns a new baseline position to store, or `None` if the stored one is still valid or the
 /// binlog is disabled. A purged position is replaced by the oldest available one.
-pub async fn update_baseline(host: &MysqlHost, baseline: Option<&str>) -> Result<Option<String>> {
+pub(crate) async fn update_baseline(
+    host: &MysqlHost,
+    baseline: Option<&str>,
+) -> Result<Option<String>> {
     let mut session = host.open(Role::Target, SessionUse::Read).await?;
     let before = BinlogBaseline::parse(baseline);
     if let Some((baseline, position)) = &before
@@ -83,7 +86,7 @@ async fn server_time(session: &mut MysqlSession) -> Result<Millis> {
 }
 
 /// Reports whether other clients have written to the job's tables since the baseline position.
-pub async fn detect_external_writes(
+pub(crate) async fn detect_external_writes(
     host: &MysqlHost,
     work: &WriteBlockRequest,
 ) -> Result<ExternalWrites> {

@@ -12,7 +12,7 @@ use crate::connection::session::{MysqlSession, SQL_MODE, SQL_MODE_LAX, SqlSessio
 /// counter survives the rollback and a crash. `ALTER TABLE` would take about 30 ms per table and
 /// wait for readers. Each table uses its own transaction, so a concurrent applier waits for at most
 /// one.
-pub async fn advance_by_insert(
+pub(crate) async fn advance_by_insert(
     session: &mut MysqlSession,
     database: &str,
     counters: &[(&TableSchema, u64)],

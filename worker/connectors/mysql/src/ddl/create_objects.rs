@@ -40,7 +40,7 @@ use crate::load::metadata_tables::METADATA_TABLES;
 
 /// Creates the objects of `stage` in `database`, unless they name their own. Existing objects are
 /// replaced only in recreate mode.
-pub async fn create_objects(
+pub(crate) async fn create_objects(
     ddl: &mut MysqlDdlSession,
     database: &str,
     work: &DdlRequest,
@@ -179,7 +179,7 @@ async fn has_unrelated_tables(session: &mut MysqlSession, work: &DdlRequest) -> 
 
 /// Fails with a list of the existing target objects that conflict with the job's objects. Runs
 /// before anything is created.
-pub async fn reject_conflicting_objects(
+pub(crate) async fn reject_conflicting_objects(
     session: &mut MysqlSession,
     database: &str,
     work: &DdlRequest,
@@ -273,7 +273,7 @@ fn object_statements(
 
 /// Implements `TargetConnector::check_namesakes`. Most namesakes only warn, because an aborted
 /// cutover may have created them, and this server may format their definitions differently.
-pub async fn check_namesakes(
+pub(crate) async fn check_namesakes(
     host: &MysqlHost,
     plan: &Plan,
     spec: &JobSpec,
@@ -358,7 +358,7 @@ async fn existing_objects(
 
 /// Finds target objects that have the name of a planned object but a different kind. Tables, views
 /// and sequences share one namespace.
-pub async fn list_name_conflicts<'a>(
+pub(crate) async fn list_name_conflicts<'a>(
     session: &mut MysqlSession,
     database: &str,
     objects: &'a [SchemaObject],

@@ -31,7 +31,7 @@ const DEFINITION_ERRORS: &[u16] = &[
 ];
 
 /// Tests the plan's definitions and returns those that the target rejects.
-pub async fn dry_run_ddl(host: &MysqlHost, plan: &Plan) -> Result<DdlDryRunResult> {
+pub(crate) async fn dry_run_ddl(host: &MysqlHost, plan: &Plan) -> Result<DdlDryRunResult> {
     let mut session = host.open_new(Role::Target, SessionUse::Ddl).await?;
     // Use the same setting as the create task.
     let _ = session.run(sql_builder::EXPLICIT_DEFAULTS).await;

@@ -14,7 +14,7 @@ use crate::connection::quote::{quote_ident, table_name};
 use crate::error::{INVALID_FK_REFERENCE, MALFORMED_FOREIGN_KEY};
 
 /// Builds each table's missing indexes in one pass, then sets its `AUTO_INCREMENT` value.
-pub async fn create_indexes(
+pub(crate) async fn create_indexes(
     ddl: &mut MysqlDdlSession,
     database: &str,
     tables: &[&TableSchema],
@@ -45,7 +45,7 @@ pub async fn create_indexes(
 
 /// Like [`create_indexes`], for tables to which applications write. If a constraint rejects the
 /// insert that advances a counter, only a job without filters falls back to `ALTER TABLE`.
-pub async fn create_shared_indexes(
+pub(crate) async fn create_shared_indexes(
     ddl: &mut MysqlDdlSession,
     database: &str,
     tables: &[&TableSchema],
@@ -70,7 +70,7 @@ pub async fn create_shared_indexes(
 /// Adds the tables' missing foreign keys. `foreign_key_checks` is off, because the rows come from
 /// the source and a parent table may be excluded from the job. `is_original` means that an
 /// application may have created the tables.
-pub async fn create_foreign_keys(
+pub(crate) async fn create_foreign_keys(
     ddl: &mut MysqlDdlSession,
     database: &str,
     tables: &[&TableSchema],
@@ -105,7 +105,7 @@ pub async fn create_foreign_keys(
 /// Adds missing foreign keys to staging tables, skipping those that are incompatible with the
 /// referenced table. That table may await its own reload, for example after a key was widened.
 /// Skipped keys are created when the job completes.
-pub async fn create_compatible_foreign_keys(
+pub(crate) async fn create_compatible_foreign_keys(
     ddl: &mut MysqlDdlSession,
     database: &str,
     tables: &[&TableSchema],
@@ -129,7 +129,7 @@ pub async fn create_compatible_foreign_keys(
 
 /// Updates the tables' index statistics. The statement stays out of the binlog, where CDC and write
 /// detection would see it.
-pub async fn analyze(
+pub(crate) async fn analyze(
     ddl: &mut MysqlDdlSession,
     database: &str,
     tables: &[&TableSchema],

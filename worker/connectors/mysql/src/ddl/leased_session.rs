@@ -11,7 +11,7 @@ use crate::connection::session::{MysqlSession, SQL_MODE, SQL_MODE_LAX, SessionUs
 use crate::error::{DUPLICATE_ENUM_VALUE, MysqlError};
 
 /// A target session that checks the task's lease before every DDL statement.
-pub struct MysqlDdlSession {
+pub(crate) struct MysqlDdlSession {
     pub session: MysqlSession,
     pub lease: LeaseCheck,
     /// Whether an earlier attempt at this task may already have changed the target.
@@ -23,7 +23,7 @@ pub struct MysqlDdlSession {
 impl MysqlDdlSession {
     /// Converts a load session into a DDL session. The task is assumed to have had earlier
     /// attempts.
-    pub async fn from_load_session(
+    pub(crate) async fn from_load_session(
         mut session: MysqlSession,
         current: LeaseCheck,
     ) -> Result<MysqlDdlSession, MysqlError> {
@@ -38,7 +38,7 @@ impl MysqlDdlSession {
 
     /// Runs a DDL statement if the worker still holds the lease. Retries in non-strict mode if
     /// `ENUM` or `SET` labels compare equal.
-    pub async fn run_ddl(&mut self, sql: &str) -> Result<(), MysqlError> {
+    pub(crate) async fn run_ddl(&mut self, sql: &str) -> Result<(), MysqlError> {
         match self.run_with_lease(sql).await {
             // The source table was created in non-strict mode. For example, all emojis are equal
             // under utf8mb4_general_ci.
@@ -55,7 +55,10 @@ impl MysqlDdlSession {
 
     /// Runs DDL statements in as few round trips as their size allows, up to the first error. The
     /// lease is checked before each round trip; within one, a new owner kills the session.
-    pub async fn run_ddl_together(&mut self, statements: &[String]) -> Result<(), MysqlError> {
+    pub(crate) async fn run_ddl_together(
+        &mut self,
+        statements: &[String],
+    ) -> Result<(), MysqlError> {
         for script in join_statements(&self.session, statements) {
             let checked = self.lease.still_ours().await;
             checked.map_err(|error| MysqlError { number: 0, error })?;
@@ -78,7 +81,7 @@ impl MysqlDdlSession {
 }
 
 /// Joins statements into scripts that fit into the session's `max_allowed_packet`.
-pub fn join_statements(session: &MysqlSession, statements: &[String]) -> Vec<String> {
+pub(crate) fn join_statements(session: &MysqlSession, statements: &[String]) -> Vec<String> {
     let bytes_max = session.info.max_allowed_packet / 2;
     let mut scripts: Vec<String> = Vec::new();
     for statement in statements {
@@ -94,7 +97,7 @@ pub fn join_statements(session: &MysqlSession, statements: &[String]) -> Vec<Str
 }
 
 /// Prefixes the error of a failed DDL statement with the table name.
-pub fn with_table_context(failed: MysqlError, table: &TableSchema) -> Error {
+pub(crate) fn with_table_context(failed: MysqlError, table: &TableSchema) -> Error {
     let mut error = failed.error;
     let what = &mut error.failure.what;
     *what = format!("table {}: {what}", table.full_name());

@@ -25,7 +25,7 @@ use crate::preflight::object_privileges::TRUST_FUNCTION_CREATORS;
 /// The errors for a function or trigger that binary logging forbids the account to create.
 const REFUSED_FOR_BINLOG: [u16; 2] = [1418, 1419];
 
-pub struct MysqlObjectEditor {
+pub(crate) struct MysqlObjectEditor {
     ddl: MysqlDdlSession,
     default_database: String,
     /// Whether definitions come from the other flavor, and so are relative to their own database.
@@ -38,7 +38,7 @@ pub struct MysqlObjectEditor {
 }
 
 impl MysqlObjectEditor {
-    pub async fn open(host: &MysqlHost, work: &DdlRequest) -> Result<MysqlObjectEditor> {
+    pub(crate) async fn open(host: &MysqlHost, work: &DdlRequest) -> Result<MysqlObjectEditor> {
         let mut ddl = MysqlDdlSession {
             session: host.open_for_job(&work.job, SessionUse::Ddl).await?,
             lease: work.current.clone(),

@@ -22,7 +22,7 @@ const ROUTINE_KINDS: [&str; 4] = ["function", "procedure", "package", "package b
 const CHECK_NAME: &str = "replaced-objects";
 
 /// Returns whether the object's statements drop a routine and create it again.
-pub fn is_replacement(object: &SchemaObject) -> bool {
+pub(crate) fn is_replacement(object: &SchemaObject) -> bool {
     let has = |verb: &str| object.statements.iter().any(|sql| sql.starts_with(verb));
     is_alteration(object)
         && ROUTINE_KINDS.contains(&altered_kind(object))
@@ -31,7 +31,7 @@ pub fn is_replacement(object: &SchemaObject) -> bool {
 }
 
 /// Returns the grants of other accounts on a routine, or `None` if the account may not read them.
-pub async fn read_grants(
+pub(crate) async fn read_grants(
     session: &mut MysqlSession,
     database: &str,
     kind: &str,
@@ -60,7 +60,7 @@ pub async fn read_grants(
 }
 
 /// Implements `TargetConnector::check_replacements`.
-pub async fn check(
+pub(crate) async fn check(
     host: &MysqlHost,
     changes: &[SchemaDifference],
 ) -> connector_base::Result<Option<Check>> {

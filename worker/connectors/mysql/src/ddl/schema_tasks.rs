@@ -34,7 +34,7 @@ use crate::load::metadata_tables;
 const TABLE_EXISTS: u16 = 1050;
 
 /// Runs one DDL task on the target.
-pub async fn run_ddl_task(host: &MysqlHost, work: DdlRequest) -> Result<()> {
+pub(crate) async fn run_ddl_task(host: &MysqlHost, work: DdlRequest) -> Result<()> {
     for table in &work.tables {
         inspection::require_supported_types(&table.target)?;
     }
@@ -285,7 +285,7 @@ pub(super) async fn register_session(
 }
 
 /// Creates a table, or validates or truncates an existing one according to `mode`.
-pub async fn create_table(
+pub(crate) async fn create_table(
     ddl: &mut MysqlDdlSession,
     database: &str,
     plan: &TablePlan,

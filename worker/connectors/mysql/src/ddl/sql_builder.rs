@@ -12,11 +12,11 @@ use crate::connection::session::MysqlHost;
 
 /// The setting that prevents a `TIMESTAMP` column without a default from implicitly getting
 /// `ON UPDATE CURRENT_TIMESTAMP`.
-pub const EXPLICIT_DEFAULTS: &str = "SET SESSION explicit_defaults_for_timestamp = 1";
+pub(crate) const EXPLICIT_DEFAULTS: &str = "SET SESSION explicit_defaults_for_timestamp = 1";
 
 /// Returns InnoDB table options for a table that uses another storage engine. Only the partitioning
 /// clause is kept from its original options `own`.
-pub fn innodb_options(own: &str, collation: &str, comment: &str) -> String {
+pub(crate) fn innodb_options(own: &str, collation: &str, comment: &str) -> String {
     let charset = collation.split('_').next().unwrap_or_default();
     let mut options = "ENGINE=InnoDB".to_owned();
     if !charset.is_empty() {
@@ -45,7 +45,7 @@ pub fn innodb_options(own: &str, collation: &str, comment: &str) -> String {
 }
 
 /// Returns all DDL statements that the plan runs on an empty target, in execution order.
-pub fn plan_statements(host: &MysqlHost, plan: &Plan) -> Vec<String> {
+pub(crate) fn plan_statements(host: &MysqlHost, plan: &Plan) -> Vec<String> {
     let database = host.database.as_str();
     let objects_db = objects_database(database, &plan.tables);
     let staged = |stage: ObjectStage| {
@@ -102,7 +102,7 @@ pub fn plan_statements(host: &MysqlHost, plan: &Plan) -> Vec<String> {
 
 /// Returns the database in which the plan's non-table objects are created: the one that holds all
 /// its tables, or else `default`.
-pub fn objects_database<'a>(default: &'a str, tables: &'a [TablePlan]) -> &'a str {
+pub(crate) fn objects_database<'a>(default: &'a str, tables: &'a [TablePlan]) -> &'a str {
     let mut names = tables
         .iter()
         .map(|table| database_of(default, &table.target));
@@ -115,14 +115,14 @@ pub fn objects_database<'a>(default: &'a str, tables: &'a [TablePlan]) -> &'a st
 }
 
 /// Returns the `CREATE DATABASE` statement for tables that are mapped outside the URL's database.
-pub fn create_database_sql(name: &str) -> String {
+pub(crate) fn create_database_sql(name: &str) -> String {
     format!("CREATE DATABASE IF NOT EXISTS {}", quote_ident(name))
 }
 
 /// Returns the bodies of the `ALTER TABLE` statements that add the index definitions `items` and
 /// set `AUTO_INCREMENT`. Indexes are built in one pass, except `FULLTEXT` indexes, which the server
 /// builds one at a time.
-pub fn add_index_clauses(table: &TableSchema, items: Vec<String>) -> Vec<String> {
+pub(crate) fn add_index_clauses(table: &TableSchema, items: Vec<String>) -> Vec<String> {
     let (alone, together): (Vec<String>, Vec<String>) = items
         .into_iter()
         .partition(|item| item.starts_with("FULLTEXT"));
@@ -141,7 +141,7 @@ pub fn add_index_clauses(table: &TableSchema, items: Vec<String>) -> Vec<String>
 }
 
 /// Returns a table's foreign keys with their names, generating names for unnamed keys.
-pub fn named_foreign_keys(table: &TableSchema) -> Vec<(String, &ForeignKey)> {
+pub(crate) fn named_foreign_keys(table: &TableSchema) -> Vec<(String, &ForeignKey)> {
     let keys = table.foreign_keys.iter().enumerate();
     let named = keys.map(|(at, key)| match key.name.as_str() {
         "" => {
@@ -171,7 +171,7 @@ fn matches_columns(body: &str, table: &TableSchema) -> bool {
 
 /// Returns the `CREATE TABLE` statement without foreign keys and secondary indexes, except an index
 /// that `AUTO_INCREMENT` requires.
-pub fn create_table_sql(database: &str, table: &TableSchema) -> String {
+pub(crate) fn create_table_sql(database: &str, table: &TableSchema) -> String {
     let loaded = Engine::Mysql.dialect().loading_definition(table);
     let table = loaded.as_ref().unwrap_or(table);
     let name = table_name(database, table);
@@ -214,7 +214,7 @@ pub fn create_table_sql(database: &str, table: &TableSchema) -> String {
 
 /// Returns the body of the `ALTER TABLE` statement that gives a loaded table the source's storage engine,
 /// and undoes what only InnoDB required.
-pub fn restore_engine_clauses(table: &TableSchema) -> Option<String> {
+pub(crate) fn restore_engine_clauses(table: &TableSchema) -> Option<String> {
     let options = table
         .native_key
         .clone()
@@ -251,7 +251,7 @@ pub fn restore_engine_clauses(table: &TableSchema) -> Option<String> {
 }
 
 /// Returns a column definition for `CREATE TABLE` or `ADD COLUMN`.
-pub fn column_sql(column: &Column) -> String {
+pub(crate) fn column_sql(column: &Column) -> String {
     let mut sql = format!("{} {}", quote_ident(&column.name), column.native_type);
     if let Some(charset) = &column.charset {
         sql.push_str(&format!(" CHARACTER SET {charset}"));
@@ -307,7 +307,7 @@ fn current_timestamp_sql(native_type: &str) -> Option<String> {
 }
 
 /// Returns the SQL that follows `DEFAULT` in a column definition.
-pub fn default_sql(value: &ColumnDefault, native_type: &str) -> String {
+pub(crate) fn default_sql(value: &ColumnDefault, native_type: &str) -> String {
     let plain = match value {
         ColumnDefault::CurrentTimestamp { on_update, .. } => {
             return match current_timestamp_sql(native_type) {
@@ -340,7 +340,7 @@ pub fn default_sql(value: &ColumnDefault, native_type: &str) -> String {
 }
 
 /// Returns an index definition for `CREATE TABLE` or `ALTER TABLE … ADD`.
-pub fn index_sql(index: &Index) -> String {
+pub(crate) fn index_sql(index: &Index) -> String {
     if let Some(native) = &index.native {
         return native.clone();
     }
@@ -357,7 +357,7 @@ pub fn index_sql(index: &Index) -> String {
 }
 
 /// Returns the definition of a foreign key called `name`, for `ALTER TABLE … ADD`.
-pub fn foreign_key_sql(database: &str, name: &str, key: &ForeignKey) -> String {
+pub(crate) fn foreign_key_sql(database: &str, name: &str, key: &ForeignKey) -> String {
     let references = if key.references_columns.is_empty() {
         String::new()
     } else {

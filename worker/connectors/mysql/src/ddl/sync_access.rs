@@ -18,7 +18,10 @@ use crate::connection::session::{MysqlHost, MysqlSession, SQL_MODE, SessionUse};
 const WRONG_VALUE_FOR_VARIABLE: u16 = 1231;
 
 /// Implements `TargetConnector::sync_access`.
-pub async fn sync_access(host: &MysqlHost, request: AccessRequest) -> Result<Vec<AccessGap>> {
+pub(crate) async fn sync_access(
+    host: &MysqlHost,
+    request: AccessRequest,
+) -> Result<Vec<AccessGap>> {
     if request.rules.is_empty() {
         return Ok(Vec::new());
     }

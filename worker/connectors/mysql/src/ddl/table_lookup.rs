@@ -8,22 +8,22 @@ use crate::connection::session::MysqlSession;
 
 /// An expression, and the view of `information_schema` from which it is selected.
 #[derive(Clone, Copy)]
-pub struct TableProperty(&'static str, &'static str);
+pub(crate) struct TableProperty(&'static str, &'static str);
 
 /// `TABLE` or `VIEW`.
-pub const RELATION_KIND: TableProperty =
+pub(crate) const RELATION_KIND: TableProperty =
     TableProperty("IF(table_type = 'VIEW', 'VIEW', 'TABLE')", "tables");
-pub const STORAGE_ENGINE: TableProperty = TableProperty("engine", "tables");
-pub const INDEX_NAMES: TableProperty =
+pub(crate) const STORAGE_ENGINE: TableProperty = TableProperty("engine", "tables");
+pub(crate) const INDEX_NAMES: TableProperty =
     TableProperty("IF(seq_in_index = 1, index_name, NULL)", "statistics");
-pub const FOREIGN_KEY_NAMES: TableProperty = TableProperty(
+pub(crate) const FOREIGN_KEY_NAMES: TableProperty = TableProperty(
     "IF(constraint_type = 'FOREIGN KEY', constraint_name, NULL)",
     "table_constraints",
 );
 const AUTO_INCREMENT: TableProperty = TableProperty("auto_increment", "tables");
 
 /// Returns the non-null values of a property for each of `tables`, which must not be empty.
-pub async fn look_up(
+pub(crate) async fn look_up(
     session: &mut MysqlSession,
     database: &str,
     tables: &[&TableSchema],
@@ -51,7 +51,7 @@ pub async fn look_up(
 }
 
 /// Returns each table's next `AUTO_INCREMENT` value. The server may report none when it is 1.
-pub async fn next_auto_increments(
+pub(crate) async fn next_auto_increments(
     session: &mut MysqlSession,
     database: &str,
     tables: &[&TableSchema],

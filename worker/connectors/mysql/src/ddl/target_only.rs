@@ -29,7 +29,11 @@ struct Items {
 }
 
 /// Implements `TargetConnector::keep_target_only`.
-pub async fn run_task(host: &MysqlHost, work: &DdlRequest, live: &[TablePlan]) -> Result<()> {
+pub(crate) async fn run_task(
+    host: &MysqlHost,
+    work: &DdlRequest,
+    live: &[TablePlan],
+) -> Result<()> {
     let mut ddl = MysqlDdlSession {
         session: host.open_for_job(&work.job, SessionUse::Ddl).await?,
         lease: work.current.clone(),
@@ -51,7 +55,7 @@ pub async fn run_task(host: &MysqlHost, work: &DdlRequest, live: &[TablePlan]) -
 }
 
 /// Adds the target-only indexes and constraints that the staging table lacks.
-pub async fn complete_staging_table(
+pub(crate) async fn complete_staging_table(
     ddl: &mut MysqlDdlSession,
     database: &str,
     table: Replacement<'_>,

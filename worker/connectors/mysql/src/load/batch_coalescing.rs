@@ -16,7 +16,7 @@ use crate::connection::session::MysqlSession;
 /// The round-trip time from which batches are joined.
 const DISTANT: Duration = Duration::from_millis(5);
 /// A joined batch is loaded once it has this many bytes, which the reader can read ahead.
-pub const JOINED_BYTES: usize = limits::BATCHES_IN_FLIGHT * limits::BATCH_BYTES;
+pub(crate) const JOINED_BYTES: usize = limits::BATCHES_IN_FLIGHT * limits::BATCH_BYTES;
 /// A joined batch is also loaded at this many cells, which limits the driver's memory.
 const JOINED_CELLS: usize = 96 << 10;
 /// Rows are not held back if the first full batch takes this long to arrive, and this many round
@@ -26,7 +26,7 @@ const SLOW_BATCH_ROUND_TRIPS: u32 = 20;
 
 /// The rows of one table that are held back for a larger statement.
 #[derive(Default)]
-pub struct BatchCoalescer {
+pub(super) struct BatchCoalescer {
     batch_size: BatchSize,
     read_started: Option<Instant>,
     is_read_slow: bool,
@@ -37,17 +37,17 @@ pub struct BatchCoalescer {
 
 impl BatchCoalescer {
     /// Called when the read of the source starts.
-    pub fn start(&mut self, batch_size: BatchSize) {
+    pub(super) fn start(&mut self, batch_size: BatchSize) {
         self.batch_size = batch_size;
         self.read_started = Some(Instant::now());
     }
 
-    pub fn is_active(&self) -> bool {
+    pub(super) fn is_active(&self) -> bool {
         self.is_distant == Some(true) && !self.batch_size.is_small()
     }
 
     /// Adds a batch and returns the batches that must be loaded now.
-    pub async fn push(
+    pub(super) async fn push(
         &mut self,
         session: &mut MysqlSession,
         loader: &MysqlTableLoader,
@@ -84,7 +84,7 @@ impl BatchCoalescer {
     }
 
     /// Returns the rows that are held back. They must be loaded before the table is completed.
-    pub fn take(&mut self) -> Option<RowBatch> {
+    pub(super) fn take(&mut self) -> Option<RowBatch> {
         self.held.take()
     }
 }

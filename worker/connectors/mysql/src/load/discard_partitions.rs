@@ -12,7 +12,7 @@ use crate::connection::quote::{table_name, text_literal};
 use crate::connection::session::MysqlHost;
 use crate::read::reader::range_condition;
 
-pub async fn discard_partitions(
+pub(crate) async fn discard_partitions(
     host: &MysqlHost,
     work: &DdlRequest,
     outdated: &OutdatedPartitions,

@@ -21,7 +21,7 @@ const CELL_OVERHEAD: usize = 16;
 
 /// The binary protocol type in which a column's values are sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum BulkParameterType {
+pub(super) enum BulkParameterType {
     Signed,
     Unsigned,
     /// A date with an optional time of day.
@@ -32,7 +32,7 @@ pub enum BulkParameterType {
 
 impl BulkParameterType {
     /// Selects the parameter type for a lower-case native column type.
-    pub fn for_type(native_type: &str, kind: TypeClass) -> BulkParameterType {
+    pub(crate) fn for_type(native_type: &str, kind: TypeClass) -> BulkParameterType {
         let has = |words: [&str; 2]| words.iter().any(|word| native_type.contains(word));
         match kind {
             TypeClass::Integer if has(["unsigned", "zerofill"]) => BulkParameterType::Unsigned,
@@ -142,7 +142,10 @@ async fn supports_bulk(session: &mut MysqlSession) -> Result<bool> {
 impl MysqlTableLoader {
     /// Prepares the bulk `INSERT`, or returns `None` if this table or session cannot use bulk
     /// execution.
-    pub async fn prepare_bulk(&self, session: &mut MysqlSession) -> Result<Option<BulkInsert>> {
+    pub(crate) async fn prepare_bulk(
+        &self,
+        session: &mut MysqlSession,
+    ) -> Result<Option<BulkInsert>> {
         // The driver interprets `:name` as a named parameter.
         let is_plain = !self.fields.is_empty() && !self.insert.contains(':');
         // Bulk execution has not been tested with Galera.
@@ -176,7 +179,7 @@ impl MysqlTableLoader {
 
     /// Loads a batch with bulk execution. Falls back to [`MysqlTableLoader::load_batch`] for very large
     /// rows and for values that strict mode would reject. A joined batch is one execution.
-    pub async fn load_bulk(
+    pub(crate) async fn load_bulk(
         &self,
         bulk: &mut BulkInsert,
         session: &mut MysqlSession,

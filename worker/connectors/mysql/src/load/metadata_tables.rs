@@ -15,7 +15,7 @@ use crate::connection::session::MysqlSession;
 use crate::error::MysqlError;
 
 /// Names of the tables that Sterna may create in a user database.
-pub const METADATA_TABLES: [&str; 4] = [
+pub(crate) const METADATA_TABLES: [&str; 4] = [
     "sterna_fence",
     "sterna_ledger",
     "sterna_follow",
@@ -46,7 +46,7 @@ fn in_user_database(database: &str) -> MetadataTables {
 }
 
 /// Locates the metadata tables. Returns `None` if they do not exist or the user cannot see them.
-pub async fn find_metadata(
+pub(crate) async fn find_metadata(
     session: &mut MysqlSession,
     database: &str,
 ) -> Result<Option<MetadataTables>, MysqlError> {
@@ -75,7 +75,7 @@ pub async fn find_metadata(
 }
 
 /// Locates the metadata tables, creating or upgrading them if necessary.
-pub async fn ensure_metadata(
+pub(crate) async fn ensure_metadata(
     session: &mut MysqlSession,
     database: &str,
     current: &LeaseCheck,
@@ -176,7 +176,7 @@ async fn has_checkpoint_table(
 }
 
 /// Drops the metadata tables and the `sterna` database unless another job uses them.
-pub async fn drop_metadata(
+pub(crate) async fn drop_metadata(
     session: &mut MysqlSession,
     metadata: &MetadataTables,
 ) -> Result<(), MysqlError> {
@@ -213,7 +213,7 @@ pub async fn drop_metadata(
 
 /// Drops the tables if all are empty, and returns whether it did. The session must hold write locks
 /// on them.
-pub async fn drop_if_empty(
+pub(crate) async fn drop_if_empty(
     session: &mut MysqlSession,
     tables: &[&String],
 ) -> Result<bool, MysqlError> {

@@ -92,7 +92,7 @@ fn load_column(column: &Column, table: &TableSchema, form: CellForm) -> LoadColu
 
 /// Switches the session to non-strict SQL mode or back. `ENUM` index 0 can be stored only in
 /// non-strict mode, with a warning.
-pub async fn set_non_strict(session: &mut MysqlSession, lax: bool) -> Result<()> {
+pub(crate) async fn set_non_strict(session: &mut MysqlSession, lax: bool) -> Result<()> {
     let mode = if lax { SQL_MODE_LAX } else { SQL_MODE };
     let set = format!("SET SESSION sql_mode = '{mode}'");
     session.run(&set).await?;
@@ -167,7 +167,7 @@ impl MysqlTableLoader {
     }
 
     /// Suppresses rounding notes from generated columns until [`Self::restore_session`].
-    pub async fn configure_session(&self, session: &mut MysqlSession) -> Result<()> {
+    pub(crate) async fn configure_session(&self, session: &mut MysqlSession) -> Result<()> {
         if self.has_generated_columns {
             session.run("SET SESSION sql_notes = 0").await?;
         }
@@ -175,7 +175,7 @@ impl MysqlTableLoader {
     }
 
     /// Enables rounding notes again, because in other tables they mean that a value was changed.
-    pub async fn restore_session(&self, session: &mut MysqlSession) -> Result<()> {
+    pub(crate) async fn restore_session(&self, session: &mut MysqlSession) -> Result<()> {
         if self.has_generated_columns {
             session.run("SET SESSION sql_notes = 1").await?;
         }
@@ -183,7 +183,11 @@ impl MysqlTableLoader {
     }
 
     /// Loads the batch, and fails unless every row is stored unchanged.
-    pub async fn load_batch(&self, session: &mut MysqlSession, batch: RowBatch) -> Result<()> {
+    pub(crate) async fn load_batch(
+        &self,
+        session: &mut MysqlSession,
+        batch: RowBatch,
+    ) -> Result<()> {
         if batch.columns() != self.fields.len() {
             let what = format!(
                 "table {}: rows have {} values, expected {}",
@@ -219,7 +223,7 @@ impl MysqlTableLoader {
 
     /// Loads a small batch with `INSERT` if possible, and otherwise falls back to
     /// [`MysqlTableLoader::load_batch`].
-    pub async fn load_small_batch(
+    pub(crate) async fn load_small_batch(
         &self,
         session: &mut MysqlSession,
         batch: RowBatch,
@@ -235,13 +239,13 @@ impl MysqlTableLoader {
 
     /// Returns whether the batch has invalid `ENUM` values. Fails on the first value that the server
     /// would change without a warning.
-    pub fn needs_non_strict_mode(&self, batch: &RowBatch) -> Result<bool> {
+    pub(crate) fn needs_non_strict_mode(&self, batch: &RowBatch) -> Result<bool> {
         self.check_values(batch)?;
         Ok(self.count_invalid_enums(batch, 0, batch.rows()) > 0)
     }
 
     /// Returns the `INSERT` statement for `rows`. Values that are not UTF-8 are in hexadecimal.
-    pub fn insert_text(&self, rows: &[Vec<Option<&[u8]>>]) -> String {
+    pub(crate) fn insert_text(&self, rows: &[Vec<Option<&[u8]>>]) -> String {
         let (mut sql, mut literal) = (self.insert.clone(), Vec::new());
         for (no, row) in rows.iter().enumerate() {
             sql.push_str(if no > 0 { ",(" } else { "(" });
@@ -305,7 +309,7 @@ impl MysqlTableLoader {
     }
 
     /// Counts invalid `ENUM` values (index 0) among (column index, value) pairs.
-    pub fn invalid_enums_in_cells(&self, cells: &[(u32, Option<Vec<u8>>)]) -> u64 {
+    pub(crate) fn invalid_enums_in_cells(&self, cells: &[(u32, Option<Vec<u8>>)]) -> u64 {
         let is_one = |(at, cell): &&(u32, Option<Vec<u8>>)| {
             let field = self.fields.get(*at as usize);
             field.is_some_and(|field| field.numbered_enum) && cell.as_deref() == Some(b"0")
@@ -513,7 +517,7 @@ impl MysqlTableLoader {
 
 /// Formats a value for an error message, truncating long values and showing binary data in
 /// hexadecimal.
-pub fn display_value(cell: Option<&[u8]>) -> String {
+pub(crate) fn display_value(cell: Option<&[u8]>) -> String {
     let Some(cell) = cell else {
         return "NULL".to_owned();
     };
@@ -556,7 +560,7 @@ fn prefers_insert(batch: &RowBatch, packet: usize) -> bool {
 }
 
 /// Appends a cell as an SQL literal, with text and binary data in hexadecimal.
-pub fn push_literal(cell: Option<&[u8]>, field: &LoadColumn, sql: &mut String) {
+pub(crate) fn push_literal(cell: Option<&[u8]>, field: &LoadColumn, sql: &mut String) {
     let Some(cell) = cell else {
         sql.push_str("NULL");
         return;
@@ -589,7 +593,7 @@ pub fn push_literal(cell: Option<&[u8]>, field: &LoadColumn, sql: &mut String) {
 
 /// Appends a cell like [`push_literal`], but writes text and binary data as escaped bytes instead
 /// of hexadecimal.
-pub fn push_raw_literal(cell: Option<&[u8]>, field: &LoadColumn, sql: &mut Vec<u8>) {
+pub(crate) fn push_raw_literal(cell: Option<&[u8]>, field: &LoadColumn, sql: &mut Vec<u8>) {
     let (before, after) = match field.store {
         LoadConversion::Direct => ("", ""),
         LoadConversion::Wrapped(before, after) => (before, after),

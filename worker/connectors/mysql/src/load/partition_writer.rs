@@ -30,7 +30,7 @@ use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
 const SMALL_BATCH_BYTES: usize = 128 << 10;
 
 /// The target server and table loaders of one transaction.
-pub struct XaPartitionLoader {
+pub(crate) struct XaPartitionLoader {
     host: MysqlHost,
     job: JobUid,
     loaders: Vec<MysqlTableLoader>,
@@ -41,7 +41,7 @@ pub struct XaPartitionLoader {
     coalescer: BatchCoalescer,
 }
 
-pub fn open_writer(
+pub(crate) fn open_writer(
     host: &MysqlHost,
     txn: TxnId,
     tables: &[(PartitionNo, TablePlan)],
@@ -61,7 +61,9 @@ pub fn open_writer(
 }
 
 /// Opens a load session on the target and locates the metadata tables, if they exist.
-pub async fn connect_target(host: &MysqlHost) -> Result<(MysqlSession, Option<MetadataTables>)> {
+pub(crate) async fn connect_target(
+    host: &MysqlHost,
+) -> Result<(MysqlSession, Option<MetadataTables>)> {
     let mut session = host.open(Role::Target, SessionUse::Load).await?;
     let metadata = metadata_tables::find_metadata(&mut session, &host.database).await?;
     Ok((session, metadata))

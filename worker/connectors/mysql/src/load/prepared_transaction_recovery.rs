@@ -29,7 +29,7 @@ use crate::error::{
 };
 
 /// Returns the transaction's XID as a hexadecimal `gtrid` literal. The `bqual` is empty.
-pub fn xid_literal(txn: &TxnId) -> String {
+pub(crate) fn xid_literal(txn: &TxnId) -> String {
     format!("X'{}'", hex::encode_upper(txn.to_string()))
 }
 
@@ -87,7 +87,7 @@ async fn query_server_start(session: &mut MysqlSession) -> Result<u64, MysqlErro
 }
 
 /// Returns all of Sterna's prepared transactions on the server.
-pub async fn list_prepared(session: &mut MysqlSession) -> Result<Vec<TxnId>, MysqlError> {
+pub(crate) async fn list_prepared(session: &mut MysqlSession) -> Result<Vec<TxnId>, MysqlError> {
     let rows = match session.query_rows("XA RECOVER").await {
         Err(failed) if failed.error.failure.code == Code::Privileges => {
             let account = current_account(session).await?;

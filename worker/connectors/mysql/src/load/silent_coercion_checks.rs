@@ -7,7 +7,7 @@ use crate::catalog::type_mapping::{TypeClass, type_class};
 
 /// The check that a value must pass to be stored unchanged in a column.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum CoercionCheck {
+pub(super) enum CoercionCheck {
     /// No check is needed, because the server warns about every change.
     None,
     /// Requires an integer, because the server silently rounds `1.5`.
@@ -27,7 +27,7 @@ pub enum CoercionCheck {
 }
 
 /// Returns the value check for a target column.
-pub fn check_for_column(column: &Column) -> CoercionCheck {
+pub(crate) fn check_for_column(column: &Column) -> CoercionCheck {
     let lower = column.native_type.trim().to_ascii_lowercase();
     let fraction = || {
         let digits = lower
@@ -57,7 +57,7 @@ pub fn check_for_column(column: &Column) -> CoercionCheck {
 impl CoercionCheck {
     /// Returns the reason why the server would silently change `cell`, or `None` if the value is
     /// safe or would cause a warning.
-    pub fn rejection_reason(&self, cell: &[u8]) -> Option<&'static str> {
+    pub(crate) fn rejection_reason(&self, cell: &[u8]) -> Option<&'static str> {
         let (fits, why) = match self {
             CoercionCheck::None => return None,
             CoercionCheck::Integer => (is_integer(cell), "the value is not an integer"),

@@ -20,7 +20,7 @@ const RETENTION_MIN_SECONDS: u64 = 86_400;
 /// A pessimistic copy rate in bytes per second, used to estimate the required binlog retention.
 const SLOW_COPY_BYTES_PER_SECOND: u64 = 10 << 20;
 
-pub async fn run_binlog_checks(ctx: &mut MysqlCheckContext<'_>) -> Vec<Check> {
+pub(crate) async fn run_binlog_checks(ctx: &mut MysqlCheckContext<'_>) -> Vec<Check> {
     if !ctx.wants_cdc() {
         return vec![ctx.passed("binary-log", "the job does not read the binlog")];
     }

@@ -16,17 +16,17 @@ use crate::error::MysqlError;
 
 /// The name of a nonexistent object, used to test privileges without side effects. A statement on
 /// it fails with either a privilege error or another error, such as a missing table.
-pub const PROBE_NAME: &str = "sterna_check_probe";
+pub(crate) const PROBE_NAME: &str = "sterna_check_probe";
 
 /// The server session and request against which preflight checks run.
-pub struct MysqlCheckContext<'a> {
+pub(crate) struct MysqlCheckContext<'a> {
     pub host: &'a MysqlHost,
     pub request: &'a CheckRequest,
     pub side: CheckScope,
     pub session: MysqlSession,
 }
 
-pub async fn open_check_session(host: &MysqlHost, role: Role) -> Result<MysqlSession> {
+pub(crate) async fn open_check_session(host: &MysqlHost, role: Role) -> Result<MysqlSession> {
     let purpose = match role {
         Role::Source => SessionUse::Read,
         Role::Target => SessionUse::Load,
@@ -39,7 +39,7 @@ pub async fn open_check_session(host: &MysqlHost, role: Role) -> Result<MysqlSes
 impl MysqlCheckContext<'_> {
     /// Returns the result of a check, converting an error into a failed check. Reconnects if the
     /// session was lost.
-    pub async fn finish_check(&mut self, name: &str, answer: Result<Check>) -> Check {
+    pub(crate) async fn finish_check(&mut self, name: &str, answer: Result<Check>) -> Check {
         if !self.session.is_alive()
             && let Ok(session) = open_check_session(self.host, self.request.role).await
         {
@@ -52,7 +52,7 @@ impl MysqlCheckContext<'_> {
     }
 
     /// Returns the databases that the job writes to, which need not exist yet.
-    pub fn target_databases(&self) -> Vec<String> {
+    pub(crate) fn target_databases(&self) -> Vec<String> {
         let defined = self
             .request
             .objects
@@ -72,27 +72,27 @@ impl MysqlCheckContext<'_> {
         names
     }
 
-    pub fn passed(&self, name: &str, found: impl Into<String>) -> Check {
+    pub(crate) fn passed(&self, name: &str, found: impl Into<String>) -> Check {
         Check::passed(name, self.side, found)
     }
 
-    pub fn warning(&self, name: &str, code: Code, found: impl Into<String>) -> Check {
+    pub(crate) fn warning(&self, name: &str, code: Code, found: impl Into<String>) -> Check {
         Check::warning(name, self.side, code, found)
     }
 
-    pub fn failed(&self, name: &str, code: Code, found: impl Into<String>) -> Check {
+    pub(crate) fn failed(&self, name: &str, code: Code, found: impl Into<String>) -> Check {
         Check::failed(name, self.side, code, found)
     }
 
     /// Returns whether the job uses CDC when the source supports it.
-    pub fn wants_cdc(&self) -> bool {
+    pub(crate) fn wants_cdc(&self) -> bool {
         let migrates = matches!(self.request.spec.purpose, JobPurpose::Migrate);
         migrates && self.request.spec.follow != FollowMode::Off
     }
 
     /// Reports a condition that prevents CDC: a failure if the job requires CDC, or a warning if it
     /// can use a snapshot instead.
-    pub fn cdc_unavailable(&self, name: &str, found: impl Into<String>, why: &str) -> Check {
+    pub(crate) fn cdc_unavailable(&self, name: &str, found: impl Into<String>, why: &str) -> Check {
         let check = self.failed(name, Code::LogUnusable, found);
         match self.request.spec.follow {
             FollowMode::PointInTime | FollowMode::Live if self.wants_cdc() => {
@@ -106,28 +106,28 @@ impl MysqlCheckContext<'_> {
     }
 
     /// Returns a global variable as `SHOW VARIABLES` displays it, or an empty string if it does not exist.
-    pub async fn variable(&mut self, name: &str) -> SqlResult<String> {
+    pub(crate) async fn variable(&mut self, name: &str) -> SqlResult<String> {
         Ok(global_variable(&mut self.session, name)
             .await?
             .unwrap_or_default())
     }
 
     /// Runs a query and returns its rows as strings, with NULL as the empty string.
-    pub async fn query_rows(&mut self, sql: &str) -> SqlResult<Vec<Vec<String>>> {
+    pub(crate) async fn query_rows(&mut self, sql: &str) -> SqlResult<Vec<Vec<String>>> {
         let rows = self.session.query_rows(sql).await?;
         let texts = |row: Vec<Option<String>>| row.into_iter().map(Option::unwrap_or_default);
         Ok(rows.into_iter().map(|row| texts(row).collect()).collect())
     }
 
     /// Runs a query and returns its first row, or an empty vector if there is none.
-    pub async fn query_row(&mut self, sql: &str) -> SqlResult<Vec<String>> {
+    pub(crate) async fn query_row(&mut self, sql: &str) -> SqlResult<Vec<String>> {
         let rows = self.query_rows(sql).await?;
         Ok(rows.into_iter().next().unwrap_or_default())
     }
 
     /// Runs a query about `subject` like [`MysqlCheckContext::query_rows`]. If access is denied,
     /// returns an unknown result with the `GRANT` for `privilege`.
-    pub async fn probe(
+    pub(crate) async fn probe(
         &mut self,
         sql: &str,
         subject: &str,
@@ -138,16 +138,16 @@ impl MysqlCheckContext<'_> {
     }
 }
 
-pub fn column_text(row: &[String], at: usize) -> &str {
+pub(crate) fn column_text(row: &[String], at: usize) -> &str {
     row.get(at).map_or("", String::as_str)
 }
 
-pub fn is_privilege_error(failed: &MysqlError) -> bool {
+pub(crate) fn is_privilege_error(failed: &MysqlError) -> bool {
     failed.error.failure.code == Code::Privileges
 }
 
 /// Combines the results of one check for at least one database: the worst, with the remedies of its equals.
-pub fn worst_check(mut checks: Vec<Check>) -> Check {
+pub(crate) fn worst_check(mut checks: Vec<Check>) -> Check {
     checks.sort_by_key(|it| (it.grade != CheckOutcome::Failed, it.code.is_none()));
     let mut worst = checks.remove(0);
     checks.retain(|it| it.grade == worst.grade);

@@ -17,7 +17,7 @@ use crate::connection::server_variables::limit_query_time;
 use crate::connection::session::{MysqlHost, MysqlSession};
 
 /// Counts source rows that violate constraints or exceed the index key limit of the engine `to`.
-pub async fn check_source_rows(
+pub(crate) async fn check_source_rows(
     host: &MysqlHost,
     mut tables: Vec<TableSchema>,
     to: Engine,

@@ -23,13 +23,13 @@ use common::spec::job::JobSpec;
 use connector_base::shared::preflight::check_result_builders::check_not_run;
 use connector_base::{CheckRequest, Result, Role};
 
-pub use self::check_context::PROBE_NAME;
+pub(crate) use self::check_context::PROBE_NAME;
 use self::check_context::{MysqlCheckContext, open_check_session};
 use crate::connection::amazon_rds;
 use crate::connection::session::MysqlHost;
 
 /// Runs all preflight checks for the server's role as source or target.
-pub async fn run_checks(host: &MysqlHost, request: &CheckRequest) -> Vec<Check> {
+pub(crate) async fn run_checks(host: &MysqlHost, request: &CheckRequest) -> Vec<Check> {
     let end = match request.role {
         Role::Source => CheckScope::Source,
         Role::Target => CheckScope::Target,
@@ -67,7 +67,7 @@ pub async fn run_checks(host: &MysqlHost, request: &CheckRequest) -> Vec<Check> 
 }
 
 /// Implements `TargetConnector::check_definers`.
-pub async fn check_definers(
+pub(crate) async fn check_definers(
     host: &MysqlHost,
     plan: &Plan,
     spec: &JobSpec,

@@ -26,11 +26,11 @@ use crate::error::BINLOG_REQUIRES_SUPER;
 
 /// The statement that allows accounts without `SUPER` to create triggers and functions while binary
 /// logging is enabled.
-pub const TRUST_FUNCTION_CREATORS: &str = "SET GLOBAL log_bin_trust_function_creators = 1";
+pub(crate) const TRUST_FUNCTION_CREATORS: &str = "SET GLOBAL log_bin_trust_function_creators = 1";
 /// Characteristics that declare a stored function safe for replication.
 const SAFE_CHARACTERISTICS: [&str; 3] = ["DETERMINISTIC", "NO SQL", "READS SQL DATA"];
 
-pub async fn check_objects(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
+pub(crate) async fn check_objects(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
     let name = "objects";
     let found =
         list_name_conflicts(&mut ctx.session, &ctx.host.database, &ctx.request.objects).await?;
@@ -224,7 +224,7 @@ async fn check_definers(
 }
 
 /// Warns about objects that the job will create without their definers.
-pub async fn check_lost_definers(ctx: &mut MysqlCheckContext<'_>) -> Result<Option<Check>> {
+pub(crate) async fn check_lost_definers(ctx: &mut MysqlCheckContext<'_>) -> Result<Option<Check>> {
     if ctx.request.objects.is_empty() {
         return Ok(None);
     }
@@ -342,7 +342,10 @@ async fn rejected_by_binlog_rules(
 
 /// Tries to create a trigger on a nonexistent table, on a server that does not trust function
 /// creators. On Galera, where every node would log the error, the grants decide.
-pub async fn lacks_super_for_triggers(session: &mut MysqlSession, database: &str) -> Result<bool> {
+pub(crate) async fn lacks_super_for_triggers(
+    session: &mut MysqlSession,
+    database: &str,
+) -> Result<bool> {
     if session.info.galera {
         return Ok(!Grants::current(session).await?.on_server("SUPER"));
     }

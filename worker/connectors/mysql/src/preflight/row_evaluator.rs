@@ -14,7 +14,7 @@ const UNION_ROWS_MAX: usize = 500;
 
 struct MysqlEvaluator(MysqlSession);
 
-pub async fn open(host: &MysqlHost) -> Result<Box<dyn RowEvaluator>> {
+pub(crate) async fn open(host: &MysqlHost) -> Result<Box<dyn RowEvaluator>> {
     let session = host.open(Role::Target, SessionUse::Read).await?;
     Ok(Box::new(MysqlEvaluator(session)))
 }

@@ -24,7 +24,7 @@ const LOG_OFFSET_COLUMN: usize = 23;
 const RECEIVER_THREAD: usize = 10;
 const SOURCE_UUID: usize = 40;
 
-pub async fn read_identity_markers(host: &MysqlHost) -> Result<DatabaseIdentity> {
+pub(crate) async fn read_identity_markers(host: &MysqlHost) -> Result<DatabaseIdentity> {
     let mut session = host.open(Role::Source, SessionUse::Read).await?;
     let name = random_lock_id();
     let lock = format!("SELECT GET_LOCK('sterna-{name}', 0)");
@@ -57,7 +57,7 @@ pub async fn read_identity_markers(host: &MysqlHost) -> Result<DatabaseIdentity>
 }
 
 /// Implements `Connector::configured_upstream`.
-pub async fn configured_upstream(host: &MysqlHost) -> Result<Vec<IdentityMarker>> {
+pub(crate) async fn configured_upstream(host: &MysqlHost) -> Result<Vec<IdentityMarker>> {
     let mut session = host.open(Role::Source, SessionUse::Read).await?;
     let is_configured = match (
         replication_channels(&mut session).await?,
@@ -88,7 +88,10 @@ pub async fn configured_upstream(host: &MysqlHost) -> Result<Vec<IdentityMarker>
     ))
 }
 
-pub async fn matches_identity_marker(host: &MysqlHost, marker: &IdentityMarker) -> Result<bool> {
+pub(crate) async fn matches_identity_marker(
+    host: &MysqlHost,
+    marker: &IdentityMarker,
+) -> Result<bool> {
     let mut session = host.open(Role::Source, SessionUse::Read).await?;
     Ok(match marker {
         IdentityMarker::Lock(name) => {

@@ -22,7 +22,7 @@ const PACKET_MIN: u64 = 64 << 20;
 const PACKET_MAX: u64 = 1 << 30;
 const RECOMMENDED_FREE_CONNECTIONS: i64 = 50;
 
-pub async fn run_server_checks(ctx: &mut MysqlCheckContext<'_>) -> Vec<Check> {
+pub(crate) async fn run_server_checks(ctx: &mut MysqlCheckContext<'_>) -> Vec<Check> {
     let mut checks = vec![check_version(ctx)];
     let answer = check_charset(ctx).await;
     checks.push(ctx.finish_check("charset", answer).await);

@@ -22,7 +22,7 @@ use crate::connection::replica_status::is_replica;
 use crate::connection::server_variables::current_account;
 use crate::read::table_identity::{has_dictionary, read_storage_ids};
 
-pub async fn run_source_checks(ctx: &mut MysqlCheckContext<'_>) -> Vec<Check> {
+pub(crate) async fn run_source_checks(ctx: &mut MysqlCheckContext<'_>) -> Vec<Check> {
     let mut checks = Vec::new();
     let answer = check_select_privileges(ctx).await;
     checks.push(ctx.finish_check("privileges", answer).await);
@@ -102,7 +102,7 @@ fn reads_snapshot(ctx: &MysqlCheckContext<'_>, checks: &[Check]) -> bool {
 }
 
 /// Warns if a snapshot cannot prove that DDL has kept its tables.
-pub async fn check_snapshot_ddl(
+pub(crate) async fn check_snapshot_ddl(
     ctx: &mut MysqlCheckContext<'_>,
     checks: &[Check],
 ) -> Option<Check> {
@@ -139,7 +139,7 @@ pub async fn check_snapshot_ddl(
 }
 
 /// Warns if a snapshot will lock more tables than each poll for lock waits examines.
-pub async fn check_snapshot_locks(
+pub(crate) async fn check_snapshot_locks(
     ctx: &mut MysqlCheckContext<'_>,
     checks: &[Check],
 ) -> Option<Check> {

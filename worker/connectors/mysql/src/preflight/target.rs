@@ -27,7 +27,7 @@ const DDL_PRIVILEGES: [&str; 4] = ["CREATE", "DROP", "ALTER", "INDEX"];
 /// different versions.
 const READ_ONLY_FOR_ALL: [&str; 3] = ["innodb_read_only", "tx_read_only", "transaction_read_only"];
 
-pub async fn run_target_checks(ctx: &mut MysqlCheckContext<'_>) -> Vec<Check> {
+pub(crate) async fn run_target_checks(ctx: &mut MysqlCheckContext<'_>) -> Vec<Check> {
     let mut checks = Vec::new();
     let answer = check_read_only(ctx).await;
     let writable = matches!(&answer, Ok(check) if check.code.is_none());

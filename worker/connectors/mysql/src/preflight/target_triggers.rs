@@ -59,7 +59,7 @@ pub(super) async fn check_triggers(ctx: &mut MysqlCheckContext<'_>) -> Result<Ch
 /// Fails if a visible trigger exists on any of `tables`. Writing sessions call this because a
 /// trigger may have been created after preflight. Hidden triggers are ignored, so tables that the
 /// job created need no `TRIGGER` privilege.
-pub async fn reject_triggers(
+pub(crate) async fn reject_triggers(
     session: &mut MysqlSession,
     host: &MysqlHost,
     tables: &[TablePlan],
@@ -80,7 +80,7 @@ pub async fn reject_triggers(
 
 /// Returns descriptions of the triggers that may fire on `tables` and the remedies, or `None` if
 /// there are no such triggers.
-pub async fn describe_triggers(
+pub(crate) async fn describe_triggers(
     session: &mut MysqlSession,
     tables: &[DatabaseAndTable<'_>],
 ) -> Result<Option<(Vec<String>, Vec<String>)>> {

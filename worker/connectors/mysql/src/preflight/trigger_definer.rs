@@ -8,7 +8,7 @@ use common::schema::ForeignKey;
 use connector_base::{CheckRequest, Role};
 
 /// Returns the warning for a side on which such writers exist.
-pub fn warning(side: CheckScope) -> Check {
+pub(crate) fn warning(side: CheckScope) -> Check {
     let found = "a switch away from this side leaves triggers that run as Sterna's account on tables that stay in use";
     let check = Check::warning("write-stop-account", side, Code::CheckFound, found)
         .means("all writes to these tables fail if the account is dropped or loses its privileges, or if a column that the triggers read is renamed")

@@ -15,7 +15,10 @@ use crate::connection::session::{MysqlHost, SessionUse};
 
 /// Returns the row count and checksum of the requested ranges, or `None` if the server cannot hash
 /// every row.
-pub async fn compute_checksum(host: &MysqlHost, request: &ReadRequest) -> Result<Option<Digest>> {
+pub(crate) async fn compute_checksum(
+    host: &MysqlHost,
+    request: &ReadRequest,
+) -> Result<Option<Digest>> {
     if request.table.copied_columns().next().is_none() {
         return Ok(None);
     }

@@ -10,7 +10,7 @@ use crate::connection::quote::quote_ident;
 /// Returns whether the binlog decoder yields exactly the bytes that `CRC32()` sees of a column.
 /// Floating-point numbers, JSON, addresses, years and padded numbers have several spellings, and
 /// string functions reject some spatial and vector values.
-pub fn is_logged_as_read(column: &Column) -> bool {
+pub(crate) fn is_logged_as_read(column: &Column) -> bool {
     let native = column.native_type.to_ascii_lowercase();
     match type_class(&native) {
         TypeClass::Text | TypeClass::EnumOrSet | TypeClass::Bit => true,
@@ -23,7 +23,7 @@ pub fn is_logged_as_read(column: &Column) -> bool {
 }
 
 /// Returns the SQL condition for the classes in `range`. It is never NULL.
-pub fn class_condition(hash: &RowHash, request: &ReadRequest, range: &KeyRange) -> String {
+pub(crate) fn class_condition(hash: &RowHash, request: &ReadRequest, range: &KeyRange) -> String {
     let checksum = |name: &String| {
         let cell = match request.table.column(name) {
             Some(column) => select_expression(column, request.form),

@@ -50,7 +50,7 @@ const BEGIN_SNAPSHOT: &str = "START TRANSACTION WITH CONSISTENT SNAPSHOT";
 
 /// Checks before the copy that tables without a key can be locked, by probing a nonexistent table.
 /// The check is skipped if GTIDs are enabled, because a lock is then rarely needed.
-pub async fn check_lock_privilege(
+pub(crate) async fn check_lock_privilege(
     session: &mut MysqlSession,
     host: &MysqlHost,
     tables: &[TableSchema],
@@ -137,7 +137,7 @@ async fn lock_remedy(
 }
 
 /// Starts a snapshot in `session` for reading `table`, and returns its binlog position.
-pub async fn begin_table_snapshot(
+pub(crate) async fn begin_table_snapshot(
     host: &MysqlHost,
     session: &mut dyn SqlSession,
     table: &TableSchema,

@@ -19,16 +19,19 @@ const SCAN_INTERVAL: Duration = Duration::from_secs(30);
 const PERIODIC_SCAN_BYTES_MAX: usize = 1 << 30;
 
 /// A scan, and the time at which it last reached the end of the binlog.
-pub struct SnapshotDdl(Mutex<(DdlScan, Instant)>);
+pub(super) struct SnapshotDdl(Mutex<(DdlScan, Instant)>);
 
 impl SnapshotDdl {
     /// Returns `None` if the account cannot read the server's DDL.
-    pub async fn start(host: &MysqlHost, session: &mut MysqlSession) -> Result<Option<Self>> {
+    pub(super) async fn start(
+        host: &MysqlHost,
+        session: &mut MysqlSession,
+    ) -> Result<Option<Self>> {
         let scan = Box::pin(DdlScan::at_end(host, session)).await?;
         Ok(scan.map(|scan| Self(Mutex::new((scan, Instant::now())))))
     }
 
-    pub async fn scan_if_due(&self, host: &MysqlHost) -> Result<()> {
+    pub(crate) async fn scan_if_due(&self, host: &MysqlHost) -> Result<()> {
         if self
             .0
             .try_lock()
@@ -40,7 +43,7 @@ impl SnapshotDdl {
     }
 
     /// Scans up to the end of the binlog. An error or a cancellation changes nothing.
-    pub async fn scan(&self, host: &MysqlHost, bytes_max: usize) -> Result<()> {
+    pub(super) async fn scan(&self, host: &MysqlHost, bytes_max: usize) -> Result<()> {
         let mut state = self.0.lock().await;
         let mut next = state.0.successor();
         let end = Box::pin(binlog_end(host)).await?;
@@ -54,7 +57,7 @@ impl SnapshotDdl {
 
     /// Returns whether the scanned statements have kept a table with its rows and its `columns`, or
     /// `None` if none of them names it.
-    pub async fn keeps(&self, table: &TableSchema, columns: &[String]) -> Option<bool> {
+    pub(super) async fn keeps(&self, table: &TableSchema, columns: &[String]) -> Option<bool> {
         let state = self.0.lock().await;
         let scan = &state.0;
         let (source, table) = (

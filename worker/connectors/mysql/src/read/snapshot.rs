@@ -60,7 +60,7 @@ struct SessionSlot {
 type Reply<T> = oneshot::Sender<Result<T>>;
 
 /// A pool of sessions that each hold a consistent snapshot open.
-pub struct MysqlSnapshot {
+pub(crate) struct MysqlSnapshot {
     host: MysqlHost,
     identities: Arc<TableIdentities>,
     pool: Arc<SnapshotPool<SessionSlot>>,
@@ -73,7 +73,10 @@ pub struct MysqlSnapshot {
     reads: Mutex<JoinSet<()>>,
 }
 
-pub async fn open_snapshot(host: &MysqlHost, request: &SnapshotRequest) -> Result<MysqlSnapshot> {
+pub(crate) async fn open_snapshot(
+    host: &MysqlHost,
+    request: &SnapshotRequest,
+) -> Result<MysqlSnapshot> {
     let mut session = host.open_new(Role::Source, SessionUse::Read).await?;
     let identities = Arc::new(Box::pin(TableIdentities::read(&mut session, host)).await?);
     // Take half, because other workers are opening their sessions at the same time.

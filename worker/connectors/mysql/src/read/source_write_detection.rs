@@ -31,7 +31,7 @@ const LSN_REFRESH_DELAY: Duration = Duration::from_millis(30);
 /// that have not written.
 const MIN_READ_ONLY_TRX_ID: u64 = 1 << 48;
 
-pub async fn read_write_marker(session: &mut MysqlSession) -> Result<Option<WriteCounters>> {
+pub(crate) async fn read_write_marker(session: &mut MysqlSession) -> Result<Option<WriteCounters>> {
     let status = none_if_rejected(session.query_row("SHOW ENGINE INNODB STATUS").await)?;
     let status = status.and_then(|row| row.into_iter().next_back().flatten());
     let counter = match status.as_deref().and_then(next_transaction_id) {

@@ -74,7 +74,7 @@ struct TableIdentity {
 }
 
 /// The tables of the source database just before a snapshot began.
-pub struct TableIdentities {
+pub(crate) struct TableIdentities {
     host: MysqlHost,
     tables: BTreeMap<TableRef, TableIdentity>,
     baseline: DdlBaseline,
@@ -87,7 +87,7 @@ pub struct TableIdentities {
 }
 
 impl TableIdentities {
-    pub async fn read(session: &mut MysqlSession, host: &MysqlHost) -> Result<Self> {
+    pub(crate) async fn read(session: &mut MysqlSession, host: &MysqlHost) -> Result<Self> {
         let query = |database: &str| {
             format!(
                 "SELECT table_name, create_time, create_options LIKE '%partitioned%', IF(create_time = NOW(), \
@@ -158,14 +158,14 @@ impl TableIdentities {
     }
 
     /// Returns the argument of [`unproven_tables`], unless the binlog settles every read.
-    pub fn baseline(&self) -> Option<String> {
+    pub(crate) fn baseline(&self) -> Option<String> {
         self.logged
             .is_none()
             .then(|| serde_json::json!(self.baseline).to_string())
     }
 
     /// Keeps the scan near the end of the binlog. An error matters only once a read needs the scan.
-    pub async fn follow_binlog(&self) {
+    pub(crate) async fn follow_binlog(&self) {
         if let Some(logged) = &self.logged
             && let Err(error) = logged.scan_if_due(&self.host).await
         {
@@ -175,7 +175,7 @@ impl TableIdentities {
 
     /// Fails unless the snapshot of `link`, which holds the tables' metadata locks, reads the rows
     /// that the tables had when it began. No snapshot covers a non-transactional table.
-    pub async fn verify(
+    pub(crate) async fn verify(
         &self,
         link: &mut TextProtocolClient,
         tables: &[&TableSchema],
@@ -331,7 +331,7 @@ impl TableIdentities {
 }
 
 /// Returns the names of the `tables` whose reads since `baseline` may have missed a replacement.
-pub async fn unproven_tables(
+pub(crate) async fn unproven_tables(
     host: &MysqlHost,
     baseline: &str,
     tables: &[&TableSchema],
@@ -389,7 +389,7 @@ fn is_covered(host: &MysqlHost, table: &TableSchema) -> bool {
     !table.non_transactional && table.schema.is_some() == host.selection.is_some()
 }
 
-pub fn has_dictionary(session: &MysqlSession) -> bool {
+pub(crate) fn has_dictionary(session: &MysqlSession) -> bool {
     !session.info.mariadb && !session.info.is_mysql_57()
 }
 
@@ -409,7 +409,7 @@ async fn read_number(session: &mut MysqlSession, query: &str) -> Result<u64> {
 
 /// Returns the storage identifiers by [`storage_name`]. There are none without the `PROCESS`
 /// privilege, and none with a data dictionary, whose list of them opens every table of the server.
-pub async fn read_storage_ids(
+pub(crate) async fn read_storage_ids(
     session: &mut MysqlSession,
     host: &MysqlHost,
 ) -> Result<BTreeMap<String, String>> {

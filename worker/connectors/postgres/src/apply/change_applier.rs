@@ -27,7 +27,7 @@ use connector_base::shared::recovery::metadata_tables::MetadataTables;
 use connector_base::shared::recovery::{StatementOutput, StatementResult};
 use connector_base::{ApplierRequest, Error, Result, TableSwap, TargetApplier};
 
-pub use super::reload_table_swap::drop_staging_schemas;
+pub(crate) use super::reload_table_swap::drop_staging_schemas;
 use super::table_applier::TableApplier;
 use super::{alter_table, foreign_key_row_lookup, reload_table_swap};
 use crate::connection::quote::quote_literal;
@@ -39,7 +39,7 @@ use crate::ddl::initial_privileges::InitialPrivileges;
 use crate::error::PgError;
 use crate::load::partition_writer;
 
-pub fn open_applier(
+pub(crate) fn open_applier(
     host: &PgEndpoint,
     work: ApplierRequest,
     tables: ApplierTables,

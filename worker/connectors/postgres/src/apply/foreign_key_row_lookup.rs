@@ -16,7 +16,7 @@ use crate::read::reader::read_matching_rows;
 
 /// Returns the target rows that have the given column values, or that lack a parent row. Implements
 /// `TargetApplier::search`.
-pub async fn search_rows(
+pub(crate) async fn search_rows(
     session: &mut PgSession,
     host: &PgEndpoint,
     tables: &[TablePlan],

@@ -70,7 +70,7 @@ struct PostSwapStatements {
 
 /// Replaces target tables with their staging tables. `plans` lists all tables of the job. Implements
 /// `TargetApplier::exchange`.
-pub async fn swap_tables(
+pub(super) async fn swap_tables(
     ddl: &mut DdlSession,
     tables: &[TableSwap],
     plans: &[TablePlan],
@@ -758,7 +758,7 @@ fn dependent_objects_query(old: &str, name: &str, new: &str) -> String {
 
 /// Drops the staging schemas whose names start with `prefix`, and outdated types that are no longer
 /// used. Implements `TargetConnector::discard`.
-pub async fn drop_staging_schemas(session: &mut PgSession, prefix: &str) -> Result<()> {
+pub(crate) async fn drop_staging_schemas(session: &mut PgSession, prefix: &str) -> Result<()> {
     let sql = format!(
         "SELECT nspname::text FROM pg_catalog.pg_namespace WHERE starts_with(nspname::text, {})",
         quote_literal(prefix)

@@ -28,7 +28,7 @@ fn quote_bytes(bytes: &[u8]) -> String {
 }
 
 /// Formats a value as an untyped SQL literal.
-pub fn cell_literal(table: &str, field: &CopyField, cell: Option<&[u8]>) -> Result<String> {
+pub(crate) fn cell_literal(table: &str, field: &CopyField, cell: Option<&[u8]>) -> Result<String> {
     let Some(cell) = cell else {
         return Ok("NULL".to_owned());
     };
@@ -98,7 +98,7 @@ impl MatchColumn {
 }
 
 /// The columns that identify a row of a target table.
-pub struct RowMatcher {
+pub(crate) struct RowMatcher {
     table: String,
     columns: Vec<MatchColumn>,
     /// False if the table has no key, in which case all copied columns are matched.
@@ -109,7 +109,11 @@ pub struct RowMatcher {
 
 impl RowMatcher {
     /// Creates a matcher for the table's change key, or for all copied columns if there is no key.
-    pub fn from_plan(plan: &TablePlan, fields: &[CopyField], indexed: &[String]) -> RowMatcher {
+    pub(crate) fn from_plan(
+        plan: &TablePlan,
+        fields: &[CopyField],
+        indexed: &[String],
+    ) -> RowMatcher {
         let key = plan.change_key();
         let rows: Vec<&Column> = plan.rows().copied_columns().collect();
         let index_of = |name: &String| rows.iter().position(|column| column.name == *name);
@@ -125,7 +129,7 @@ impl RowMatcher {
     }
 
     /// Creates a matcher for the copied columns at the given positions, which need not be unique.
-    pub fn from_columns(
+    pub(crate) fn from_columns(
         plan: &TablePlan,
         fields: &[CopyField],
         indexed: &[String],
@@ -152,7 +156,7 @@ impl RowMatcher {
     }
 
     /// Also matches a target-only column, which follows the others in a row.
-    pub fn push_column(&mut self, field: CopyField, r#type: String) {
+    pub(crate) fn push_column(&mut self, field: CopyField, r#type: String) {
         self.positions.push(self.columns.len());
         self.columns.push(MatchColumn {
             field,
@@ -168,7 +172,7 @@ impl RowMatcher {
     }
 
     /// Formats keys as `(VALUES …) AS v (k0, …)`, with the types of the table's columns.
-    pub fn keys_sql(&self, keys: &[&[Option<&[u8]>]]) -> Result<String> {
+    pub(crate) fn keys_sql(&self, keys: &[&[Option<&[u8]>]]) -> Result<String> {
         let mut sql = "(VALUES ".to_owned();
         for (no, key) in keys.iter().enumerate() {
             sql.push_str(if no > 0 { ", (" } else { "(" });
@@ -189,14 +193,14 @@ impl RowMatcher {
 
     /// Returns the condition that joins the table alias `t` to the key list from
     /// [`RowMatcher::keys_sql`].
-    pub fn join_condition(&self) -> String {
+    pub(crate) fn join_condition(&self) -> String {
         let parts = self.columns.iter().enumerate();
         let parts = parts.map(|(at, part)| part.equals(&part.typed_value(at)));
         parts.collect::<Vec<_>>().join(" AND ")
     }
 
     /// Returns the condition that selects the row with `key` from the table alias `t`.
-    pub fn key_condition(&self, key: &[Option<&[u8]>]) -> Result<String> {
+    pub(crate) fn key_condition(&self, key: &[Option<&[u8]>]) -> Result<String> {
         let mut parts = Vec::with_capacity(self.columns.len());
         for (part, cell) in self.columns.iter().zip(key) {
             let value = self.cast(part, *cell)?;
@@ -207,7 +211,7 @@ impl RowMatcher {
 
     /// Formats complete rows, each with its number of duplicates, as
     /// `(VALUES …) AS v (no, copies, k0, …)`.
-    pub fn counted_rows_sql(&self, rows: &[(&[Option<&[u8]>], u64)]) -> Result<String> {
+    pub(crate) fn counted_rows_sql(&self, rows: &[(&[Option<&[u8]>], u64)]) -> Result<String> {
         let mut sql = "(VALUES ".to_owned();
         for (no, (row, copies)) in rows.iter().enumerate() {
             sql.push_str(if no > 0 { ", " } else { "" });
@@ -233,7 +237,7 @@ impl RowMatcher {
     /// Values are compared as text, which distinguishes all values of every type (`json` has no
     /// equality operator, and the float -0 equals 0). Indexed columns are also compared directly,
     /// so that the index can be used.
-    pub fn full_row_condition(&self, rows: &[Vec<Option<&[u8]>>]) -> String {
+    pub(crate) fn full_row_condition(&self, rows: &[Vec<Option<&[u8]>>]) -> String {
         let mut all = vec!["true".to_owned()];
         let width = rows.first().map_or(0, Vec::len);
         for (at, part) in self.columns.iter().enumerate().take(width) {
@@ -257,7 +261,7 @@ impl RowMatcher {
     }
 
     /// Formats up to eight columns of a row as `name = value` pairs for an error message.
-    pub fn describe_row(&self, cells: &[Option<&[u8]>]) -> String {
+    pub(crate) fn describe_row(&self, cells: &[Option<&[u8]>]) -> String {
         let each = self.columns.iter().zip(cells);
         let each =
             each.map(|(part, cell)| format!("{} = {}", part.field.name, describe_cell(*cell)));

@@ -27,7 +27,7 @@ use crate::load::copy_in::CopyInSpec;
 const UPDATE_ROWS_MAX: usize = 1_000;
 
 /// The catalog information needed to apply changes to one target table.
-pub struct TableApplier {
+pub(super) struct TableApplier {
     load: Arc<CopyInSpec>,
     matcher: RowMatcher,
     /// The table as `[ONLY] schema.table`. ONLY excludes child tables, whose changes are applied
@@ -81,7 +81,7 @@ fn target_tables_query(tables: &[CopyInSpec]) -> String {
 
 impl TableApplier {
     /// Reads the catalog entries of all `plans` in one query.
-    pub async fn open_all(
+    pub(crate) async fn open_all(
         session: &mut PgSession,
         host: &PgEndpoint,
         plans: &[&TablePlan],
@@ -126,7 +126,7 @@ impl TableApplier {
     }
 
     /// Returns a writer of rows that end with the target-only columns, if the table has any.
-    pub fn into_wide(mut self) -> Option<TableApplier> {
+    pub(crate) fn into_wide(mut self) -> Option<TableApplier> {
         let load = Arc::make_mut(&mut self.load);
         for (name, r#type) in &self.target_only {
             let field = CopyField {
@@ -153,7 +153,7 @@ impl TableApplier {
     }
 
     /// Returns the quoted table name and whether the table is partitioned.
-    pub fn name(&self) -> (&str, bool) {
+    pub(super) fn name(&self) -> (&str, bool) {
         (&self.load.relation, self.partitioned)
     }
 

@@ -5,12 +5,15 @@ use crate::error::PgError;
 
 /// Lists the quoted roles to which the session's role grants privileges on new objects. Types and
 /// large objects are omitted, and so is the built-in `EXECUTE` of `PUBLIC`.
-pub const DEFAULT_GRANTEES_QUERY: &str = "SELECT DISTINCT CASE x.grantee WHEN 0 THEN 'PUBLIC' ELSE \
+pub(crate) const DEFAULT_GRANTEES_QUERY: &str = "SELECT DISTINCT CASE x.grantee WHEN 0 THEN 'PUBLIC' ELSE \
     x.grantee::regrole::text END FROM pg_catalog.pg_default_acl d, aclexplode(nullif(d.defaclacl, '{}')) x \
     WHERE pg_get_userbyid(d.defaclrole) = current_user AND x.grantee <> d.defaclrole AND (d.defaclobjtype \
     IN ('r', 'S', 'n') OR (d.defaclobjtype = 'f' AND x.grantee <> 0))";
 
-pub async fn query_roles(session: &mut PgSession, sql: &str) -> Result<Vec<String>, PgError> {
+pub(crate) async fn query_roles(
+    session: &mut PgSession,
+    sql: &str,
+) -> Result<Vec<String>, PgError> {
     Ok(session
         .rows(sql)
         .await?
@@ -21,7 +24,7 @@ pub async fn query_roles(session: &mut PgSession, sql: &str) -> Result<Vec<Strin
 }
 
 /// Returns the roles with default privileges, except the unquoted `trusted` roles.
-pub async fn default_grantees(
+pub(crate) async fn default_grantees(
     session: &mut PgSession,
     trusted: &[String],
 ) -> Result<Vec<String>, PgError> {
@@ -30,13 +33,13 @@ pub async fn default_grantees(
     Ok(roles)
 }
 
-pub fn is_trusted(role: &str, trusted: &[String]) -> bool {
+pub(crate) fn is_trusted(role: &str, trusted: &[String]) -> bool {
     trusted.iter().any(|name| name == role.trim_matches('"'))
 }
 
 /// Runs `create`, which creates Sterna's own `table`, and withholds the default privileges of
 /// untrusted roles on it.
-pub async fn create_private_table(
+pub(crate) async fn create_private_table(
     session: &mut PgSession,
     host: &PgEndpoint,
     table: &str,

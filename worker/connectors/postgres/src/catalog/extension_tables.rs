@@ -16,7 +16,7 @@ const NAME: &str = "CASE WHEN count(*) OVER (PARTITION BY x.oid, c.relname) > 1 
 
 /// A configuration table or sequence in one database.
 #[derive(Clone, Debug, Deserialize)]
-pub struct ConfigTable {
+pub(crate) struct ConfigTable {
     pub name: String,
     pub extension: String,
     /// The qualified name, quoted for SQL.
@@ -31,7 +31,7 @@ pub struct ConfigTable {
 }
 
 /// Returns the schema object query for the tables.
-pub fn objects_query() -> String {
+pub(crate) fn objects_query() -> String {
     format!(
         "SELECT '{OBJECT_KIND}'::text AS kind, {NAME} AS name, ARRAY[format('/* rows of %s */', \
          translate({NAME}, '*', '_'))] AS statements, '{{}}'::text[] AS undo {FROM} ORDER BY 2"
@@ -39,13 +39,13 @@ pub fn objects_query() -> String {
 }
 
 /// Returns false if [`read`] would find nothing, at a fraction of its planning time.
-pub async fn may_exist(session: &mut PgSession) -> Result<bool> {
+pub(crate) async fn may_exist(session: &mut PgSession) -> Result<bool> {
     let sql = "SELECT 1::text FROM pg_catalog.pg_extension WHERE extconfig IS NOT NULL";
     Ok(session.scalar(sql).await?.is_some())
 }
 
 /// Reads the tables, each after those that it references.
-pub async fn read(session: &mut PgSession) -> Result<Vec<ConfigTable>> {
+pub(crate) async fn read(session: &mut PgSession) -> Result<Vec<ConfigTable>> {
     let sql = format!(
         "SELECT {NAME} AS name, x.extname AS extension, format('%I.%I', n.nspname, c.relname) AS relation, \
          k.condition, c.relkind = 'S' AS is_sequence, has_schema_privilege(n.oid, 'USAGE') AND \

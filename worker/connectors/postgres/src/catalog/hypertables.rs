@@ -40,7 +40,7 @@ const DEFINITIONS_QUERY: &str = "SELECT c.oid::int8, size.rows, size.bytes, (SEL
 
 /// The definition of a hypertable, and the estimated size of its chunks.
 #[derive(Debug, Deserialize)]
-pub struct Hypertable {
+pub(crate) struct Hypertable {
     oid: u32,
     calls: String,
     pub rows: u64,
@@ -48,20 +48,20 @@ pub struct Hypertable {
 }
 
 impl Hypertable {
-    pub fn native_options(&self) -> String {
+    pub(crate) fn native_options(&self) -> String {
         format!("{HYPERTABLE}{}", self.calls)
     }
 }
 
 /// Reads the user's hypertables by OID. The extension must be installed.
-pub async fn read_hypertables(session: &mut PgSession) -> Result<BTreeMap<u32, Hypertable>> {
+pub(crate) async fn read_hypertables(session: &mut PgSession) -> Result<BTreeMap<u32, Hypertable>> {
     let found: Vec<Hypertable> = query_as(session, DEFINITIONS_QUERY).await?;
     Ok(found.into_iter().map(|table| (table.oid, table)).collect())
 }
 
 /// Returns the statements that turn the empty table `name` into the hypertable that `table` describes,
 /// each preceded by a separator. Empty for any other table.
-pub fn conversion_script(table: &TableSchema, name: &str) -> String {
+pub(crate) fn conversion_script(table: &TableSchema, name: &str) -> String {
     let Some(calls) = table.native_options.strip_prefix(HYPERTABLE) else {
         return String::new();
     };
@@ -76,7 +76,7 @@ pub fn conversion_script(table: &TableSchema, name: &str) -> String {
 }
 
 /// Returns a statement of native DDL in the form that `table` accepts.
-pub fn adapt_statement(table: &TableSchema, sql: &str) -> String {
+pub(crate) fn adapt_statement(table: &TableSchema, sql: &str) -> String {
     match sql.strip_prefix("ALTER TABLE ONLY ") {
         Some(rest) if table.is_hypertable() => format!("ALTER TABLE {rest}"),
         _ => sql.to_owned(),
@@ -84,7 +84,7 @@ pub fn adapt_statement(table: &TableSchema, sql: &str) -> String {
 }
 
 /// Returns the column by whose values a hypertable's chunks are ordered. It is NOT NULL.
-pub fn time_column(table: &TableSchema) -> Option<String> {
+pub(crate) fn time_column(table: &TableSchema) -> Option<String> {
     let calls = table.native_options.strip_prefix(HYPERTABLE)?;
     let column = Syntax::STANDARD.strings(calls).next()?.value();
     let is_ordered = !calls.contains("time_partitioning_func");
@@ -97,7 +97,7 @@ pub fn time_column(table: &TableSchema) -> Option<String> {
 /// `show_chunks` sees the current catalog. A chunk that the snapshot does not see has no visible rows.
 /// Compressed rows are in further tables, which are checked for all hypertables, because their link to
 /// a chunk differs between versions of the extension.
-pub fn same_chunks_condition(
+pub(crate) fn same_chunks_condition(
     table: &TableSchema,
     default_schema: &str,
     oid: &str,

@@ -29,12 +29,12 @@ const RESERVED_FOR_OTHERS: u32 = 5;
 
 /// Reads the server's properties, tables and schema objects for planning. Implements
 /// `Connector::inspect`.
-pub async fn inspect(host: &PgEndpoint, role: Role, spec: &JobSpec) -> Result<Inspection> {
+pub(crate) async fn inspect(host: &PgEndpoint, role: Role, spec: &JobSpec) -> Result<Inspection> {
     Ok(inspect_with_items(host, role, spec).await?.0)
 }
 
 /// Also returns the items that the inspection has left out.
-pub async fn inspect_with_items(
+pub(crate) async fn inspect_with_items(
     host: &PgEndpoint,
     role: Role,
     spec: &JobSpec,
@@ -57,7 +57,7 @@ pub async fn inspect_with_items(
 }
 
 /// Reads only the table definitions of a source. Implements `Connector::source_tables`.
-pub async fn source_tables(host: &PgEndpoint, spec: &JobSpec) -> Result<Vec<TableSchema>> {
+pub(crate) async fn source_tables(host: &PgEndpoint, spec: &JobSpec) -> Result<Vec<TableSchema>> {
     let mut session = host.open(Role::Source, PgPurpose::Read).await?;
     session.set_search_path(&[&host.schema]).await?;
     let other_engine = spec.target.engine() != Some(Engine::Postgres);
@@ -359,7 +359,7 @@ async fn check_writable(session: &mut PgSession, host: &PgEndpoint) -> Result<()
 }
 
 /// Returns the definitions of the tables that exist on a target.
-pub async fn existing_tables(
+pub(crate) async fn existing_tables(
     session: &mut PgSession,
     default_schema: &str,
 ) -> Result<Vec<TableSchema>> {

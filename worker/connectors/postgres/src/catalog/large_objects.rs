@@ -14,7 +14,7 @@ use connector_base::{Error, Result};
 use crate::connection::session::PgSession;
 
 /// Condition on `pg_largeobject_metadata m`. `pg_read_all_data` does not cover large objects.
-pub const IS_READABLE: &str = "(current_setting('is_superuser')::bool OR \
+pub(crate) const IS_READABLE: &str = "(current_setting('is_superuser')::bool OR \
     current_setting('lo_compat_privileges')::bool OR EXISTS (SELECT FROM aclexplode(nullif(coalesce(\
     m.lomacl, acldefault('L', m.lomowner)), '{}')) a WHERE a.privilege_type = 'SELECT' AND CASE \
     a.grantee WHEN 0 THEN true ELSE pg_has_role(a.grantee, 'USAGE') END))";
@@ -23,7 +23,7 @@ pub const IS_READABLE: &str = "(current_setting('is_superuser')::bool OR \
 const BLOCK_BYTES: usize = 1 << 20;
 
 /// Implements `Connector::large_objects`.
-pub async fn list_objects(
+pub(crate) async fn list_objects(
     session: &mut PgSession,
     range: RangeInclusive<u32>,
 ) -> Result<Vec<LargeObject>> {
@@ -56,7 +56,7 @@ pub async fn list_objects(
 }
 
 /// Reports if the job cannot read all large objects, or reads them later than the rows.
-pub async fn add_notes(
+pub(crate) async fn add_notes(
     session: &mut PgSession,
     spec: &JobSpec,
     objects: &[SchemaObject],

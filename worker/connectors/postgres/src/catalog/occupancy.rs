@@ -8,7 +8,7 @@ use crate::connection::quote::{qualified, quote_literal};
 use crate::connection::session::PgSession;
 
 /// Returns the state of each table, given by schema and name.
-pub async fn table_states(
+pub(crate) async fn table_states(
     session: &mut PgSession,
     tables: &[(&str, &str)],
 ) -> Result<Vec<TargetTableState>> {
@@ -45,7 +45,7 @@ pub async fn table_states(
     Ok(states)
 }
 
-pub async fn table_state(
+pub(crate) async fn table_state(
     session: &mut PgSession,
     schema: &str,
     name: &str,

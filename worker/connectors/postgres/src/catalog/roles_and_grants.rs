@@ -14,9 +14,9 @@ use crate::connection::quote::quote_literal;
 use crate::connection::session::PgSession;
 
 /// Stands for the database, whose name differs between source and target.
-pub const THIS_DATABASE: &str = "DATABASE sterna:database";
+pub(crate) const THIS_DATABASE: &str = "DATABASE sterna:database";
 /// Ends the statement that changes the owner of a hypertable.
-pub const WITH_CHUNKS: &str = " /* with its chunks */";
+pub(crate) const WITH_CHUNKS: &str = " /* with its chunks */";
 /// Settings whose values are lists. The catalog stores their elements already quoted where
 /// necessary.
 const LIST_SETTINGS: &str = "('search_path', 'temp_tablespaces', 'local_preload_libraries', \
@@ -28,7 +28,7 @@ const IS_BUILT_IN: &str =
     "(r.oid < 16384 OR r.rolname ~ '^(pg_|rds_|rdsadmin|cloudsql|alloydb|azure_|azuresu)')";
 
 /// The rows of the CTE `o` for the relations and routines of extensions, which have rank 5.
-pub const EXTENSION_OBJECTS: &str = "SELECT x.keyword || (pg_identify_object(x.class, x.id, 0)).identity, x.owner, x.acl, \
+pub(crate) const EXTENSION_OBJECTS: &str = "SELECT x.keyword || (pg_identify_object(x.class, x.id, 0)).identity, x.owner, x.acl, \
      x.acl_type, NULL, NULL::oid, 5 FROM (SELECT tableoid, oid, 'ROUTINE '::text, proowner, proacl, 'f'::text FROM \
      pg_proc UNION ALL SELECT tableoid, oid, CASE relkind WHEN 'S' THEN 'SEQUENCE ' ELSE 'TABLE ' END, relowner, \
      relacl, CASE relkind WHEN 'S' THEN 's' ELSE 'r' END FROM pg_class) x(class, id, keyword, owner, acl, acl_type) \
@@ -76,7 +76,7 @@ const LARGE_OBJECT_OWNERS: &str = "SELECT 'LARGE OBJECTS OF ' || lomowner::regro
 
 /// The roles to list.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum RoleScope {
+pub(crate) enum RoleScope {
     /// The roles of this database, with password hashes if they are readable.
     Source,
     /// Like `Source`, with the roles that have only settings in this database.
@@ -91,7 +91,7 @@ pub enum RoleScope {
 
 /// Reads the rules of the session's database, whose unqualified tables are in `default_schema`.
 /// Changes the session's `search_path`.
-pub async fn read_rules(
+pub(crate) async fn read_rules(
     session: &mut PgSession,
     default_schema: &str,
     scope: RoleScope,
@@ -123,7 +123,7 @@ pub async fn read_rules(
 
 /// Reads the comment, connection limit and template flag of the session's database as settings.
 /// A limit of 0 stops the clients of one side, and must not follow them.
-pub async fn read_database_properties(session: &mut PgSession) -> Result<Vec<AccessRule>> {
+pub(crate) async fn read_database_properties(session: &mut PgSession) -> Result<Vec<AccessRule>> {
     let sql = format!(
         "SELECT 'setting' AS kind, 'PUBLIC' AS account, '{THIS_DATABASE}' AS object, v.sql AS \"grant\", true AS \
          optional FROM pg_database d, LATERAL (VALUES ('COMMENT ON {THIS_DATABASE} IS ' || \
@@ -135,7 +135,7 @@ pub async fn read_database_properties(session: &mut PgSession) -> Result<Vec<Acc
 }
 
 /// Reads the rules of a job's database. A server's move includes the database's properties.
-pub async fn read_job_rules(
+pub(crate) async fn read_job_rules(
     session: &mut PgSession,
     default_schema: &str,
     spec: &JobSpec,
@@ -161,7 +161,7 @@ pub async fn read_job_rules(
 }
 
 /// Reads all roles, with their attributes, memberships and server-wide settings.
-pub async fn read_server_roles(session: &mut PgSession) -> Result<Vec<AccessRule>> {
+pub(crate) async fn read_server_roles(session: &mut PgSession) -> Result<Vec<AccessRule>> {
     let mut rules = read_rules(session, "", RoleScope::Server).await?;
     rules.retain(|rule| rule.is_server_wide() && !rule.grant.contains(THIS_DATABASE));
     Ok(rules)

@@ -13,7 +13,7 @@ use crate::connection::session::{PgEndpoint, PgPurpose};
 const NEXTVAL_DEFAULT: &str = "^[(]*nextval[(]+'((?:[^']|'')+)'[:a-z )]+$";
 
 /// Returns an SQL expression for the OID of the sequence that the default `pg_attrdef d` reads.
-pub fn default_sequence_sql() -> String {
+pub(crate) fn default_sequence_sql() -> String {
     format!(
         "to_regclass(replace(substring(pg_get_expr(d.adbin, d.adrelid) FROM {}), '''''', ''''))::oid",
         quote_literal(NEXTVAL_DEFAULT)
@@ -22,7 +22,7 @@ pub fn default_sequence_sql() -> String {
 
 /// Implements `Connector::sequences`. A sequence is linked if a numeric column owns it or has it as its
 /// default.
-pub async fn list_sequences(
+pub(crate) async fn list_sequences(
     host: &PgEndpoint,
     role: Role,
     finds_links: bool,

@@ -14,12 +14,12 @@ use crate::connection::quote::ident;
 use crate::connection::session::PgSession;
 
 /// SQL condition that holds if the current role can read the sequence `pg_class c`.
-pub const IS_READABLE: &str = "(has_table_privilege(c.oid, 'SELECT') AND has_schema_privilege(c.relnamespace, 'USAGE') \
+pub(crate) const IS_READABLE: &str = "(has_table_privilege(c.oid, 'SELECT') AND has_schema_privilege(c.relnamespace, 'USAGE') \
      AND NOT (c.relpersistence = 'u' AND pg_is_in_recovery()))";
 
 /// A sequence whose value the current role cannot read.
 #[derive(Debug, Deserialize)]
-pub struct UnreadableSequence {
+pub(crate) struct UnreadableSequence {
     pub oid: u32,
     /// The sequence name, quoted for SQL.
     pub name: String,
@@ -39,14 +39,14 @@ pub struct UnreadableSequence {
 impl UnreadableSequence {
     /// Returns whether a job that copies `tables` needs this sequence's value. `same_engine` is true if
     /// standalone sequences are migrated.
-    pub fn is_needed(&self, tables: &BTreeSet<u32>, same_engine: bool) -> bool {
+    pub(crate) fn is_needed(&self, tables: &BTreeSet<u32>, same_engine: bool) -> bool {
         let others = self.askers.iter().chain(&self.neighbours);
         let mut related = self.owner.iter().chain(others.filter(|_| same_engine));
         related.any(|table| tables.contains(table))
     }
 }
 
-pub async fn find_unreadable(session: &mut PgSession) -> Result<Vec<UnreadableSequence>> {
+pub(crate) async fn find_unreadable(session: &mut PgSession) -> Result<Vec<UnreadableSequence>> {
     query_as(session, &unreadable_query()).await
 }
 
@@ -67,7 +67,7 @@ pub(super) fn unreadable_query() -> String {
 }
 
 /// Fails with [`Code::Privileges`] and the required GRANT statements unless `needed` is empty.
-pub fn require_readable(needed: &[UnreadableSequence]) -> Result<()> {
+pub(crate) fn require_readable(needed: &[UnreadableSequence]) -> Result<()> {
     let Some(first) = needed.first() else {
         return Ok(());
     };

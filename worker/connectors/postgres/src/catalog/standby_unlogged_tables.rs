@@ -22,7 +22,7 @@ use crate::connection::session::{PgEndpoint, PgPurpose};
 ///
 /// Fails if the job requires such a table: it is selected by name, no other table is selected, or
 /// it is a table partition that is read through its parent for another engine.
-pub fn exclude_unlogged(
+pub(crate) fn exclude_unlogged(
     tables: &mut Vec<CatalogTable>,
     excluded: &mut Vec<u32>,
     spec: &JobSpec,
@@ -63,7 +63,10 @@ pub fn exclude_unlogged(
 
 /// Reports the selected unlogged tables whose rows a standby cannot provide. Implements
 /// `Connector::hidden`.
-pub async fn unreadable_on_standby(host: &PgEndpoint, spec: &JobSpec) -> Result<Vec<NotVisible>> {
+pub(crate) async fn unreadable_on_standby(
+    host: &PgEndpoint,
+    spec: &JobSpec,
+) -> Result<Vec<NotVisible>> {
     let mut session = host.open(Role::Source, PgPurpose::Read).await?;
     if !session.server.in_recovery {
         return Ok(Vec::new());

@@ -15,7 +15,7 @@ use crate::connection::session::PgSession;
 /// FROM clause for the original replica identities that jobs record in publication comments. The
 /// alias p is the publication, and noted is a JSON array of table, identity and index. Comments in
 /// other formats are ignored.
-pub const SAVED_IDENTITIES: &str = "pg_catalog.pg_publication p CROSS JOIN LATERAL (SELECT \
+pub(crate) const SAVED_IDENTITIES: &str = "pg_catalog.pg_publication p CROSS JOIN LATERAL (SELECT \
     pg_catalog.obj_description(p.oid, 'pg_publication') AS comment) d CROSS JOIN LATERAL \
     pg_catalog.json_array_elements(CASE WHEN d.comment ~ '^\\[\\[' THEN d.comment::json ELSE '[]' END) noted";
 
@@ -23,18 +23,21 @@ pub const SAVED_IDENTITIES: &str = "pg_catalog.pg_publication p CROSS JOIN LATER
 const ATTEMPTS_MAX: u32 = 5;
 
 /// Runs a catalog query and deserializes each row into a `T` by column name.
-pub async fn query_as<T: DeserializeOwned>(session: &mut PgSession, sql: &str) -> Result<Vec<T>> {
+pub(crate) async fn query_as<T: DeserializeOwned>(
+    session: &mut PgSession,
+    sql: &str,
+) -> Result<Vec<T>> {
     CatalogQueries::new([sql.to_owned()]).next_as(session).await
 }
 
 /// Catalog queries that share one round trip.
-pub struct CatalogQueries {
+pub(crate) struct CatalogQueries {
     queries: VecDeque<String>,
     batch: QueryBatch,
 }
 
 impl CatalogQueries {
-    pub fn new(queries: impl IntoIterator<Item = String>) -> CatalogQueries {
+    pub(crate) fn new(queries: impl IntoIterator<Item = String>) -> CatalogQueries {
         let as_json =
             |sql| format!("SELECT pg_catalog.row_to_json(answer)::text FROM ({sql}) AS answer");
         let queries: VecDeque<String> = queries.into_iter().map(as_json).collect();
@@ -45,7 +48,7 @@ impl CatalogQueries {
     }
 
     /// Returns the result of the next query, like [`query_as`].
-    pub async fn next_as<T: DeserializeOwned>(
+    pub(crate) async fn next_as<T: DeserializeOwned>(
         &mut self,
         session: &mut PgSession,
     ) -> Result<Vec<T>> {
@@ -78,7 +81,7 @@ impl CatalogQueries {
 
 /// Condition on `n.nspname` that excludes the schemas of the system, Sterna and TimescaleDB. Sterna's
 /// include the staging schemas of reloads.
-pub const USER_SCHEMAS: &str = "n.nspname !~ '^pg_' AND n.nspname <> 'information_schema' AND \
+pub(crate) const USER_SCHEMAS: &str = "n.nspname !~ '^pg_' AND n.nspname <> 'information_schema' AND \
      n.nspname !~ '^sterna(_[0-9a-f]{12}(_[0-9a-f]{8})?(_old|_like)?)?$' AND \
      n.nspname !~ '^_timescaledb_|^timescaledb_(information|experimental)$'";
 
@@ -91,19 +94,19 @@ const HYPERTABLE_OIDS: &str = "coalesce((SELECT substring(pg_catalog.query_to_xm
     extname = 'timescaledb'), '{}')";
 
 /// Returns an SQL condition that holds if relation `oid` is a hypertable.
-pub fn is_hypertable(oid: &str) -> String {
+pub(crate) fn is_hypertable(oid: &str) -> String {
     format!("({oid} = ANY ({HYPERTABLE_OIDS}))")
 }
 
 /// Returns an SQL condition that holds if relation `oid` is a chunk of a hypertable.
-pub fn is_chunk(oid: &str) -> String {
+pub(crate) fn is_chunk(oid: &str) -> String {
     format!(
         "({oid} IN (SELECT inhrelid FROM pg_catalog.pg_inherits WHERE inhparent = ANY ({HYPERTABLE_OIDS})))"
     )
 }
 
 /// Returns an SQL expression for the array of the chunks of the hypertables in the OID array `tables`.
-pub fn chunks_of(tables: &str) -> String {
+pub(crate) fn chunks_of(tables: &str) -> String {
     format!(
         "ARRAY(SELECT inhrelid FROM pg_catalog.pg_inherits WHERE inhparent = ANY ({tables}) AND \
          inhparent = ANY ({HYPERTABLE_OIDS}))"
@@ -112,7 +115,7 @@ pub fn chunks_of(tables: &str) -> String {
 
 /// Returns an SQL condition that holds if the object `oid` in the catalog `class` does not belong
 /// to an extension.
-pub fn not_in_extension(class: &str, oid: &str) -> String {
+pub(crate) fn not_in_extension(class: &str, oid: &str) -> String {
     format!(
         "NOT EXISTS (SELECT FROM pg_depend e WHERE e.classid = '{class}'::regclass AND e.objid = \
          {oid} AND e.deptype = 'e')"
@@ -122,7 +125,7 @@ pub fn not_in_extension(class: &str, oid: &str) -> String {
 /// Returns an SQL expression that formats an options array as the contents of `WITH (…)`, or NULL
 /// if it has no option that a user can set. The server maintains the options with the prefix `pg_`,
 /// such as `pg_attver` since 15.20.
-pub fn options_sql(array: &str, prefix: &str) -> String {
+pub(crate) fn options_sql(array: &str, prefix: &str) -> String {
     format!(
         "(SELECT string_agg(format('{prefix}%I=%L', o.option_name, o.option_value), ', ') FROM \
          pg_options_to_table({array}) o WHERE o.option_name !~ '^pg_')"
@@ -140,7 +143,7 @@ fn column_names_sql(array: &str, relation: &str) -> String {
 
 /// Returns a FROM item with the columns `relid` and `isleaf` of `pg_partition_tree(oid)`. That
 /// function locks every partition, and a server has only a few thousand lock slots by default.
-pub fn partition_tree_sql(oid: &str) -> String {
+pub(crate) fn partition_tree_sql(oid: &str) -> String {
     format!(
         "LATERAL (WITH RECURSIVE tree(relid, isleaf) AS (SELECT top.oid, top.relkind <> 'p' FROM \
          pg_catalog.pg_class top WHERE top.oid = {oid} AND (top.relkind = 'p' OR top.relispartition) \
@@ -151,7 +154,7 @@ pub fn partition_tree_sql(oid: &str) -> String {
 }
 
 /// Returns the query for all ordinary and partitioned user tables.
-pub fn tables_query() -> String {
+pub(crate) fn tables_query() -> String {
     let tree = partition_tree_sql("c.oid");
     let (is_hypertable, is_chunk) = (is_hypertable("c.oid"), is_chunk("c.oid"));
     format!(
@@ -193,7 +196,7 @@ pub(super) const COLUMN_COMPRESSION: &str =
 /// Returns the query for the columns of a list of table OIDs. Since PostgreSQL 18, NOT NULL is
 /// a named constraint; one that is not validated is ignored here, because existing rows may violate
 /// it.
-pub fn columns_query(oids: &str) -> String {
+pub(crate) fn columns_query(oids: &str) -> String {
     format!(
         "SELECT a.attrelid::int8 AS relation, a.attname AS name, format_type(a.atttypid, \
          a.atttypmod) AS type, (a.attnotnull AND coalesce(nn.convalidated, true)) AS not_null, CASE WHEN \
@@ -232,11 +235,11 @@ pub fn columns_query(oids: &str) -> String {
 }
 
 /// Query for the values of every enum type, in sort order.
-pub const ENUM_VALUES_QUERY: &str = "SELECT enumtypid::int8 AS type, array_agg(enumlabel::text ORDER BY \
+pub(crate) const ENUM_VALUES_QUERY: &str = "SELECT enumtypid::int8 AS type, array_agg(enumlabel::text ORDER BY \
      enumsortorder) AS labels FROM pg_enum GROUP BY enumtypid";
 
 /// Returns the query for the primary keys, CHECK constraints and foreign keys of all tables.
-pub fn constraints_query() -> String {
+pub(crate) fn constraints_query() -> String {
     format!(
         "SELECT c.conrelid::int8 AS relation, c.conname AS name, c.contype AS type, \
          pg_get_constraintdef(c.oid) AS definition, c.convalidated AS valid, c.conislocal AS \
@@ -259,7 +262,7 @@ pub fn constraints_query() -> String {
 /// Returns an SQL expression for an index's CREATE INDEX statement, with the table name relative to
 /// the search path. `i`, `x`, `t` and `n` are the aliases of the `pg_index` row, the index, the
 /// table and the table's schema.
-pub fn index_definition(i: &str, x: &str, t: &str, n: &str) -> String {
+pub(crate) fn index_definition(i: &str, x: &str, t: &str, n: &str) -> String {
     let definition = format!("pg_get_indexdef({i}.indexrelid)");
     let start = format!(
         "format('CREATE %sINDEX %I ON %s', CASE WHEN {i}.indisunique THEN 'UNIQUE ' ELSE '' END, \
@@ -280,7 +283,7 @@ pub(super) const INDEX_STATISTICS: &str = "CASE WHEN i.indexprs IS NULL THEN '' 
 
 /// Returns the query for all indexes except primary keys. The column list is returned only if it
 /// fully describes the index key.
-pub fn indexes_query() -> String {
+pub(crate) fn indexes_query() -> String {
     format!(
         "SELECT i.indrelid::int8 AS relation, ic.relname AS name, ic.oid::regclass::text AS sql, \
          i.indisunique OR i.indisexclusion AS unique, i.indisvalid OR t.relkind = 'p' AS valid, \

@@ -4,11 +4,11 @@
 use common::schema::{CanonicalType, ColumnDefault, Engine};
 
 /// Number of fractional digits of `money` in most locales.
-pub const MONEY_DIGITS: u16 = 2;
+pub(crate) const MONEY_DIGITS: u16 = 2;
 
 /// A column's base type, with domains resolved.
 #[derive(Clone, Copy, Debug)]
-pub struct PgBaseType<'a> {
+pub(super) struct PgBaseType<'a> {
     /// The type name (`pg_type.typname`).
     pub name: &'a str,
     /// The kind of type (`typtype`): `b` base, `c` composite, `e` enum, `r` range, `m` multirange
@@ -23,7 +23,7 @@ pub struct PgBaseType<'a> {
 
 /// Returns the canonical type of a PostgreSQL type. Types without a canonical equivalent are
 /// transferred as text.
-pub fn canonical_type(raw: &PgBaseType<'_>, labels: Option<&Vec<String>>) -> CanonicalType {
+pub(crate) fn canonical_type(raw: &PgBaseType<'_>, labels: Option<&Vec<String>>) -> CanonicalType {
     use CanonicalType as C;
     if raw.kind == "e" {
         let values = labels.cloned().unwrap_or_default();
@@ -94,7 +94,7 @@ fn numeric_type(typmod: i64) -> CanonicalType {
 }
 
 /// Parses a column default in the output format of `pg_get_expr`.
-pub fn parse_default(expression: &str, canonical: &CanonicalType) -> ColumnDefault {
+pub(crate) fn parse_default(expression: &str, canonical: &CanonicalType) -> ColumnDefault {
     use CanonicalType as C;
     if let (Some(fraction), C::DateTime { .. } | C::Timestamp { .. }) =
         (current_timestamp_precision(expression), canonical)

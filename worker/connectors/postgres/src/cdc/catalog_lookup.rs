@@ -25,7 +25,7 @@ const FIRST_USER_OID: u32 = 16_384;
 const VISIBILITY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A reconnecting session for the change stream's catalog lookups.
-pub struct StreamCatalog {
+pub(crate) struct StreamCatalog {
     host: PgEndpoint,
     session: Option<PgSession>,
     /// Built-in types by OID and modifier. Other types are not cached, because they can be renamed.
@@ -34,7 +34,7 @@ pub struct StreamCatalog {
 
 /// A schema-qualified table name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
-pub struct RelationName {
+pub(crate) struct RelationName {
     pub schema: String,
     pub name: String,
 }
@@ -45,7 +45,7 @@ struct LeafPartitionRow {
 }
 
 impl StreamCatalog {
-    pub fn new(host: &PgEndpoint, session: PgSession) -> StreamCatalog {
+    pub(crate) fn new(host: &PgEndpoint, session: PgSession) -> StreamCatalog {
         StreamCatalog {
             host: host.clone(),
             session: Some(session),
@@ -53,7 +53,7 @@ impl StreamCatalog {
         }
     }
 
-    pub async fn session(&mut self) -> Result<&mut PgSession> {
+    pub(crate) async fn session(&mut self) -> Result<&mut PgSession> {
         let alive = self.session.take().filter(PgSession::is_alive);
         let session = match alive {
             Some(session) => session,
@@ -63,7 +63,10 @@ impl StreamCatalog {
     }
 
     /// Returns the type of each column, formatted as during inspection.
-    pub async fn column_types(&mut self, columns: &[RelationColumn]) -> Result<Vec<ColumnTypeRow>> {
+    pub(crate) async fn column_types(
+        &mut self,
+        columns: &[RelationColumn],
+    ) -> Result<Vec<ColumnTypeRow>> {
         let keys: Vec<(u32, i32)> = columns
             .iter()
             .map(|column| (column.type_oid, column.modifier))
@@ -98,7 +101,10 @@ impl StreamCatalog {
     }
 
     /// Returns the floating-point numbers among `columns` whose text must be rewritten.
-    pub async fn float_columns(&mut self, columns: &[RelationColumn]) -> Result<FloatColumns> {
+    pub(crate) async fn float_columns(
+        &mut self,
+        columns: &[RelationColumn],
+    ) -> Result<FloatColumns> {
         let session = self.session().await?;
         if session.server.has(Feature::ShortestFloats) {
             return Ok(FloatColumns::default());
@@ -109,7 +115,7 @@ impl StreamCatalog {
     }
 
     /// Returns the current definitions of a relation's generated columns.
-    pub async fn generated_columns(&mut self, oid: u32) -> Result<Vec<GeneratedColumnRow>> {
+    pub(crate) async fn generated_columns(&mut self, oid: u32) -> Result<Vec<GeneratedColumnRow>> {
         let sql = format!(
             "SELECT a.attname::text AS name, format_type(a.atttypid, a.atttypmod) AS type, \
              a.atttypid::int8 AS type_oid, a.atttypmod AS modifier, pg_get_expr(d.adbin, d.adrelid) AS \
@@ -128,7 +134,7 @@ impl StreamCatalog {
 
     /// Returns the partitioned tables above a relation, nearest first. The list is empty if the
     /// relation has been dropped.
-    pub async fn partition_ancestors(&mut self, oid: u32) -> Result<Vec<RelationName>> {
+    pub(crate) async fn partition_ancestors(&mut self, oid: u32) -> Result<Vec<RelationName>> {
         let sql = format!(
             "SELECT n.nspname::text AS schema, c.relname::text AS name FROM \
              unnest(ARRAY(SELECT relid FROM pg_partition_ancestors({oid}::oid))) \
@@ -140,7 +146,7 @@ impl StreamCatalog {
     }
 
     /// Returns the current snapshot if the relation does not exist in it, and `None` otherwise.
-    pub async fn snapshot_if_absent(&mut self, oid: u32) -> Result<Option<String>> {
+    pub(crate) async fn snapshot_if_absent(&mut self, oid: u32) -> Result<Option<String>> {
         let sql = format!(
             "SELECT pg_current_snapshot()::text WHERE NOT EXISTS (SELECT FROM pg_class WHERE oid = \
              {oid}::oid)"
@@ -151,7 +157,7 @@ impl StreamCatalog {
     /// Returns whether the relation may have been renamed or its columns altered since `snapshot`.
     /// Waits if the transaction may have done so itself, because a commit reaches the WAL before other
     /// sessions see it.
-    pub async fn may_be_altered(
+    pub(crate) async fn may_be_altered(
         &mut self,
         oid: u32,
         snapshot: &str,
@@ -180,7 +186,7 @@ impl StreamCatalog {
     }
 
     /// Returns the OIDs of a partitioned table's leaf partitions.
-    pub async fn leaf_partitions(&mut self, root: &RelationName) -> Result<Vec<u32>> {
+    pub(crate) async fn leaf_partitions(&mut self, root: &RelationName) -> Result<Vec<u32>> {
         let root = crate::connection::quote::qualified(&root.schema, &root.name);
         let sql = format!(
             "SELECT relid::int8 AS oid FROM pg_partition_tree({}::regclass) WHERE isleaf",
@@ -191,7 +197,7 @@ impl StreamCatalog {
     }
 
     /// Returns the OIDs of those tables, given by quoted name, that exist.
-    pub async fn table_oids(&mut self, names: &[String]) -> Result<BTreeSet<u32>> {
+    pub(crate) async fn table_oids(&mut self, names: &[String]) -> Result<BTreeSet<u32>> {
         let names = names
             .iter()
             .map(|name| crate::connection::quote::quote_literal(name));
@@ -211,14 +217,14 @@ impl StreamCatalog {
     }
 
     /// Returns the number of fractional digits of `money` in the source database.
-    pub async fn money_digits(&mut self) -> Result<u8> {
+    pub(crate) async fn money_digits(&mut self) -> Result<u8> {
         crate::catalog::tables::read_money_scale(self.session().await?).await
     }
 }
 
 /// Opens a source session with the `search_path` of inspection, so that names are formatted the
 /// same way.
-pub async fn open_catalog_session(host: &PgEndpoint) -> Result<PgSession> {
+pub(crate) async fn open_catalog_session(host: &PgEndpoint) -> Result<PgSession> {
     let mut session = host.open(Role::Source, PgPurpose::Read).await?;
     session.set_search_path(&[&host.schema]).await?;
     Ok(session)

@@ -21,13 +21,13 @@ const ALL_OPERATIONS: &str = "p.pubinsert AND p.pubupdate AND p.pubdelete AND p.
 
 /// A publication that Sterna did not create, on a server of a known version.
 #[derive(Clone, Copy)]
-pub struct ExternalPublication<'a> {
+pub(super) struct ExternalPublication<'a> {
     name: &'a str,
     server_version: ServerVersion,
 }
 
 /// The tables whose changes a publication must deliver.
-pub struct RequiredTables<'a> {
+pub(super) struct RequiredTables<'a> {
     /// The tables that the WAL covers.
     pub tables: Vec<&'a TableSchema>,
     /// The quoted names of the ordinary tables and leaf partitions that store their rows.
@@ -44,7 +44,7 @@ struct PublicationOptionsRow {
 }
 
 impl<'a> ExternalPublication<'a> {
-    pub fn new(name: &'a str, session: &PgSession) -> ExternalPublication<'a> {
+    pub(super) fn new(name: &'a str, session: &PgSession) -> ExternalPublication<'a> {
         ExternalPublication {
             name,
             server_version: session.server.version_num,
@@ -82,7 +82,7 @@ impl<'a> ExternalPublication<'a> {
     }
 
     /// Returns a query for the OIDs of the tables that have a row filter or a column list.
-    pub fn filtered_tables_sql(self) -> String {
+    pub(crate) fn filtered_tables_sql(self) -> String {
         let is_filtered = if self.server_version.has(Feature::PublicationFilters) {
             "r.prqual IS NOT NULL OR r.prattrs IS NOT NULL"
         } else {
@@ -98,7 +98,11 @@ impl<'a> ExternalPublication<'a> {
     /// Returns an SQL condition that holds if all operations on the table with OID `table` were
     /// published without interruption. `is_old` tests that the catalog row with a given `xmin`
     /// predates the period in question, so that a change that was undone again is found too.
-    pub fn stayed_published_sql(self, table: &str, is_old: impl Fn(&str) -> String) -> String {
+    pub(crate) fn stayed_published_sql(
+        self,
+        table: &str,
+        is_old: impl Fn(&str) -> String,
+    ) -> String {
         format!(
             "EXISTS (SELECT FROM pg_publication p WHERE p.pubname = {} AND {ALL_OPERATIONS} AND NOT \
              p.pubviaroot) AND {}",
@@ -109,7 +113,7 @@ impl<'a> ExternalPublication<'a> {
 
     /// Adds every reason why the publication would omit changes to `found`, with the statements that
     /// correct it.
-    pub async fn check(
+    pub(super) async fn check(
         self,
         session: &mut PgSession,
         host: &PgEndpoint,

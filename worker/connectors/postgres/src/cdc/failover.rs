@@ -30,7 +30,7 @@ enum Succession {
 
 /// Proves that the server continues `history`, and returns its identity. Implements
 /// `CdcSource::continue_history`.
-pub async fn continue_history(host: &PgEndpoint, history: &SourceHistory) -> Result<String> {
+pub(crate) async fn continue_history(host: &PgEndpoint, history: &SourceHistory) -> Result<String> {
     let expected = SlotIdentity::parse(&history.identity)?;
     let mut session = host.open_new(Role::Source, PgPurpose::Read).await?;
     let system = timeline::system_identifier(&mut session, host).await?;
@@ -81,7 +81,7 @@ pub async fn continue_history(host: &PgEndpoint, history: &SourceHistory) -> Res
 }
 
 /// Implements `CdcSource::lineage`.
-pub async fn lineage(host: &PgEndpoint, origin: &SourceOrigin) -> Result<Lineage> {
+pub(crate) async fn lineage(host: &PgEndpoint, origin: &SourceOrigin) -> Result<Lineage> {
     let expected = SlotIdentity::parse(&origin.start.identity)?;
     let mut session = host.open_new(Role::Source, PgPurpose::Read).await?;
     if timeline::system_identifier(&mut session, host).await? != expected.system {

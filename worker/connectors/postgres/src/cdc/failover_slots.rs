@@ -14,25 +14,25 @@ const IS_FAILOVER_SLOT: &str = "coalesce(row_to_json(s) ->> 'failover' = 'true',
 
 /// Condition on `pg_replication_slots s` for a standby's copy of a slot, which only the server may
 /// use or drop.
-pub const IS_SYNCHRONIZED_COPY: &str =
+pub(crate) const IS_SYNCHRONIZED_COPY: &str =
     "(pg_catalog.pg_is_in_recovery() AND coalesce(row_to_json(s) ->> 'synced' = 'true', false))";
 
 /// Query for the entries of `synchronized_standby_slots` that no standby is using.
-pub const ABSENT_STANDBYS_QUERY: &str = "SELECT name FROM (SELECT lower(btrim(entry, ' \"')) AS name \
+pub(crate) const ABSENT_STANDBYS_QUERY: &str = "SELECT name FROM (SELECT lower(btrim(entry, ' \"')) AS name \
     FROM unnest(string_to_array(current_setting('synchronized_standby_slots', true), ',')) entry) \
     listed WHERE NOT EXISTS (SELECT FROM pg_catalog.pg_replication_slots WHERE slot_name::text = \
     name AND slot_type = 'physical' AND active) ORDER BY 1";
 
 /// The remedy for the rows of [`ABSENT_STANDBYS_QUERY`].
-pub const ABSENT_STANDBYS_REMEDY: &str =
+pub(crate) const ABSENT_STANDBYS_REMEDY: &str =
     "start the standby, or remove its slot from synchronized_standby_slots on the primary";
 
 /// Returns whether a new slot can be a failover slot. A standby's own slots cannot.
-pub fn supports_failover_slots(session: &PgSession) -> bool {
+pub(crate) fn supports_failover_slots(session: &PgSession) -> bool {
     session.server.has(Feature::FailoverSlots) && !session.server.in_recovery
 }
 
-pub async fn is_failover_slot(session: &mut PgSession, slot: &str) -> Result<bool> {
+pub(crate) async fn is_failover_slot(session: &mut PgSession, slot: &str) -> Result<bool> {
     let sql = format!(
         "SELECT 1::text FROM pg_catalog.pg_replication_slots s WHERE slot_name = {} AND \
          {IS_FAILOVER_SLOT}",
@@ -42,7 +42,7 @@ pub async fn is_failover_slot(session: &mut PgSession, slot: &str) -> Result<boo
 }
 
 /// Returns the error for a standby at the address of the primary that the job has read.
-pub fn demoted_error(host: &PgEndpoint) -> Error {
+pub(crate) fn demoted_error(host: &PgEndpoint) -> Error {
     let what = format!(
         "{} has become a standby, and CDC requires a primary",
         host.name
@@ -52,7 +52,7 @@ pub fn demoted_error(host: &PgEndpoint) -> Error {
 
 /// Fails on a standby on which every job's slot was created for a primary. Such a server may be
 /// replaying a new timeline, and its positions would make the job seem to have read past the fork.
-pub async fn ensure_not_demoted(host: &PgEndpoint, session: &mut PgSession) -> Result<()> {
+pub(crate) async fn ensure_not_demoted(host: &PgEndpoint, session: &mut PgSession) -> Result<()> {
     if !session.server.in_recovery {
         return Ok(());
     }
@@ -69,7 +69,7 @@ pub async fn ensure_not_demoted(host: &PgEndpoint, session: &mut PgSession) -> R
 /// Fails if the server cannot stream from `slot` because it is a failover slot: the server has become
 /// a standby, or it withholds changes until an absent standby has received them. The latter is an
 /// outage, which the job reports and waits out.
-pub async fn ensure_slot_can_stream(
+pub(crate) async fn ensure_slot_can_stream(
     host: &PgEndpoint,
     session: &mut PgSession,
     slot: &str,

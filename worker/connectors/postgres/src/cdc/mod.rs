@@ -54,7 +54,7 @@ use self::decode::pgoutput::{self, PgOutputMessage};
 use self::decode::tuple_decoder::TupleDecoder;
 use self::position::SlotIdentity;
 use self::relation_mapping::LayoutEvidence;
-pub use self::replica_identity::add_to_publication;
+pub(crate) use self::replica_identity::add_to_publication;
 use self::schema_poll::SchemaPoller;
 use self::slot_receiver::{ReplicationStart, SlotReceiver};
 use crate::connection::session::{PgEndpoint, PgSession};
@@ -70,7 +70,7 @@ const CAUGHT_UP_WAIT: Duration = Duration::from_millis(2);
 const LIVENESS_CHECK_AFTER: Duration = Duration::from_secs(30);
 
 /// The [`ChangeStream`] for PostgreSQL logical replication.
-pub struct PgChangeStream {
+pub(crate) struct PgChangeStream {
     receiver: SlotReceiver,
     catalog: StreamCatalog,
     poller: SchemaPoller,
@@ -137,7 +137,7 @@ struct StreamedTransaction {
 
 /// Verifies the server, replication slot and publication, and starts streaming after the requested
 /// position. Implements `CdcSource::projected_changes`.
-pub async fn open_stream(
+pub(crate) async fn open_stream(
     host: &PgEndpoint,
     request: StreamRequest,
     history: &SchemaHistory,

@@ -12,7 +12,7 @@ use crate::error::{INSUFFICIENT_PRIVILEGE, PgError};
 const PLUGIN: &str = "pgoutput";
 
 /// Returns the problem and its remedy if the setting is visible and omits `pgoutput`.
-pub async fn find_restriction(session: &mut PgSession) -> Result<Option<(String, String)>> {
+pub(crate) async fn find_restriction(session: &mut PgSession) -> Result<Option<(String, String)>> {
     let sql = "SELECT setting FROM pg_catalog.pg_settings WHERE name = 'output_plugin_libraries'";
     let Some(setting) = session.scalar(sql).await? else {
         return Ok(None);
@@ -30,7 +30,7 @@ pub async fn find_restriction(session: &mut PgSession) -> Result<Option<(String,
 }
 
 /// Adds a remedy to a denied slot creation. The role's privileges have been checked before.
-pub fn add_remedy_if_denied(mut failed: PgError) -> Error {
+pub(crate) fn add_remedy_if_denied(mut failed: PgError) -> Error {
     if failed.sqlstate == INSUFFICIENT_PRIVILEGE {
         failed.error.failure.fixes.push(format!(
             "if output_plugin_libraries does not list {PLUGIN}, add it and reload the server"

@@ -14,7 +14,7 @@ const STATE_TEXT_BYTES: usize = 128;
 
 /// The state of the source catalog at the last schema poll, stored with a position.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct PolledCatalogState {
+pub(crate) struct PolledCatalogState {
     /// The snapshot of the last poll in the server's text format, or empty before the first poll.
     pub snapshot: String,
     /// An LSN after every transaction that had ended in the snapshot, or 0 if it is unknown.
@@ -30,7 +30,7 @@ pub struct PolledCatalogState {
 
 /// Identifies the history that led to a position. No commit lies between the mark and the position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct HistoryMark {
+pub(crate) struct HistoryMark {
     /// The start time of the server that is known to have this history, or 0 if it is hidden.
     pub server_run: u64,
     /// The start of the last commit record that a stream has received, or else of the first stream.
@@ -40,7 +40,7 @@ pub struct HistoryMark {
 }
 
 impl HistoryMark {
-    pub fn without_commit(server_run: u64, lsn: u64) -> HistoryMark {
+    pub(crate) fn without_commit(server_run: u64, lsn: u64) -> HistoryMark {
         HistoryMark {
             server_run,
             lsn,
@@ -48,12 +48,12 @@ impl HistoryMark {
         }
     }
 
-    pub fn commit(self) -> Option<(u64, i64)> {
+    pub(crate) fn commit(self) -> Option<(u64, i64)> {
         (self.commit_time_us != 0).then_some((self.lsn, self.commit_time_us))
     }
 
     /// Extracts the mark from a position's text. Positions of older Sterna versions have none.
-    pub fn parse(text: &str) -> Option<HistoryMark> {
+    pub(crate) fn parse(text: &str) -> Option<HistoryMark> {
         let mut numbers = text.rsplit_once(" !")?.1.split('.').map(parse_hex);
         Some(HistoryMark {
             server_run: numbers.next()??,
@@ -64,7 +64,7 @@ impl HistoryMark {
 }
 
 /// Appends `!RUN.LSN.TIME` to a position that has a catalog state.
-pub fn with_mark(mut position: Position, mark: Option<HistoryMark>) -> Position {
+pub(crate) fn with_mark(mut position: Position, mark: Option<HistoryMark>) -> Position {
     if let Some(mark) = mark.filter(|_| position.text.contains('\t')) {
         let (run, lsn, time) = (mark.server_run, mark.lsn, mark.commit_time_us);
         let _ = write!(position.text, " !{run:X}.{lsn:X}.{time:X}");
@@ -73,7 +73,7 @@ pub fn with_mark(mut position: Position, mark: Option<HistoryMark>) -> Position 
 }
 
 /// Returns the position that follows all WAL before `lsn`.
-pub fn lsn_position(lsn: u64) -> Position {
+pub(crate) fn lsn_position(lsn: u64) -> Position {
     Position {
         order: LogOrder(0, lsn),
         text: format_lsn(lsn),
@@ -82,7 +82,7 @@ pub fn lsn_position(lsn: u64) -> Position {
 
 /// Returns the position for `lsn` with the catalog state appended after a tab: `LSN SNAPSHOT
 /// OBJECTS TABLE:PARTITIONS … #METADATA @SNAPSHOT_LSN`.
-pub fn with_catalog_state(lsn: u64, known: &PolledCatalogState) -> Position {
+pub(crate) fn with_catalog_state(lsn: u64, known: &PolledCatalogState) -> Position {
     let mut position = lsn_position(lsn);
     if !known.snapshot.is_empty() {
         let (seen, objects) = (&known.snapshot, &known.tables_hash);
@@ -103,7 +103,7 @@ pub fn with_catalog_state(lsn: u64, known: &PolledCatalogState) -> Position {
 
 /// Extracts the catalog state from a position's text. The state is empty for positions written by
 /// older Sterna versions.
-pub fn parse_catalog_state(text: &str) -> PolledCatalogState {
+pub(crate) fn parse_catalog_state(text: &str) -> PolledCatalogState {
     let (_, known) = text.split_once('\t').unwrap_or_default();
     let mut words = known.split(' ');
     let mut word = || words.next().unwrap_or_default().to_owned();
@@ -131,12 +131,12 @@ fn parse_hex(digits: &str) -> Option<u64> {
 }
 
 /// Formats an LSN as the server does, for example `16/B374D848`.
-pub fn format_lsn(lsn: u64) -> String {
+pub(crate) fn format_lsn(lsn: u64) -> String {
     format!("{:X}/{:X}", lsn >> 32, lsn & 0xffff_ffff)
 }
 
 /// Parses an LSN such as `16/B374D848`.
-pub fn parse_lsn(text: &str) -> Option<u64> {
+pub(crate) fn parse_lsn(text: &str) -> Option<u64> {
     let (high, low) = text.split_once('/')?;
     let half = |digits: &str| match digits.len() {
         1..=8 => parse_hex(digits),
@@ -146,13 +146,13 @@ pub fn parse_lsn(text: &str) -> Option<u64> {
 }
 
 /// Parses the text of a position into its sort key.
-pub fn parse_order(text: &str) -> Option<LogOrder> {
+pub(crate) fn parse_order(text: &str) -> Option<LogOrder> {
     let lsn = text.split('\t').next().and_then(parse_lsn)?;
     Some(LogOrder(0, lsn))
 }
 
 /// Parses an LSN from a query result, and fails if it is missing or invalid.
-pub fn require_lsn(cell: Option<String>) -> Result<u64> {
+pub(crate) fn require_lsn(cell: Option<String>) -> Result<u64> {
     cell.as_deref().and_then(parse_lsn).ok_or_else(|| {
         let what = "the server did not return a valid LSN";
         Error::permanent(Code::Internal, what)
@@ -161,7 +161,7 @@ pub fn require_lsn(cell: Option<String>) -> Result<u64> {
 
 /// The cluster, timeline, database and replication slot to which a position belongs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SlotIdentity {
+pub(crate) struct SlotIdentity {
     pub system: String,
     pub timeline: u32,
     /// The LSN at which the timeline begins, if the job has followed a failover to it.
@@ -176,7 +176,7 @@ impl SlotIdentity {
     /// Formats the identity as `system/timeline/slot/database`. The database is last, because its
     /// name can contain any character. A DBA's publication follows the slot after a colon, and the
     /// start of the timeline follows its number after `@`.
-    pub fn encode(&self) -> String {
+    pub(crate) fn encode(&self) -> String {
         let SlotIdentity {
             system,
             timeline,
@@ -195,11 +195,11 @@ impl SlotIdentity {
         }
     }
 
-    pub fn publication_name(&self) -> &str {
+    pub(crate) fn publication_name(&self) -> &str {
         self.publication.as_deref().unwrap_or(&self.slot)
     }
 
-    pub fn parse(text: &str) -> Result<SlotIdentity> {
+    pub(crate) fn parse(text: &str) -> Result<SlotIdentity> {
         let read = || {
             let mut parts = text.splitn(4, '/');
             let (system, timeline, slot) = (parts.next()?, parts.next()?, parts.next()?);
@@ -221,7 +221,7 @@ impl SlotIdentity {
 
     /// Fails unless `found` has the same system identifier, timeline and database. The slot is not
     /// compared.
-    pub fn ensure_same_server(&self, found: &SlotIdentity, name: &str) -> Result<()> {
+    pub(crate) fn ensure_same_server(&self, found: &SlotIdentity, name: &str) -> Result<()> {
         let server = |identity: &SlotIdentity| {
             format!(
                 "system {} on timeline {}, database {}",
@@ -239,7 +239,7 @@ impl SlotIdentity {
 
 /// A transaction snapshot, parsed from the output of `pg_current_snapshot()`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct XidSnapshot {
+pub(crate) struct XidSnapshot {
     /// All transactions below this ID have ended.
     xmin: u64,
     /// Transactions with this ID or higher are not visible.
@@ -249,7 +249,7 @@ pub struct XidSnapshot {
 }
 
 impl XidSnapshot {
-    pub fn parse(text: &str) -> Result<XidSnapshot> {
+    pub(crate) fn parse(text: &str) -> Result<XidSnapshot> {
         let read = || {
             let mut parts = text.splitn(3, ':');
             let from = parts.next()?.parse().ok()?;
@@ -273,20 +273,20 @@ impl XidSnapshot {
 
     /// Returns whether a transaction's changes are visible in this snapshot. The WAL has only the
     /// low 32 bits of the ID, which is widened to the 64-bit value nearest to the snapshot.
-    pub fn is_visible(&self, xid: u32) -> bool {
+    pub(crate) fn is_visible(&self, xid: u32) -> bool {
         let distance = xid.wrapping_sub(self.xmax as u32) as i32;
         let full = self.xmax.saturating_add_signed(i64::from(distance));
         full < self.xmax && (full < self.xmin || !self.in_progress.contains(&full))
     }
 
     /// Returns whether the snapshot shows a transaction as ended or in progress.
-    pub fn had_started(&self, xid: u32) -> bool {
+    pub(crate) fn had_started(&self, xid: u32) -> bool {
         (xid.wrapping_sub(self.xmax as u32) as i32) < 0
     }
 }
 
 /// Returns whether `snapshot` includes more transactions than `other`, which may be empty.
-pub fn is_later_snapshot(snapshot: &str, other: &str) -> bool {
+pub(crate) fn is_later_snapshot(snapshot: &str, other: &str) -> bool {
     let ended = |text: &str| {
         let parsed = XidSnapshot::parse(text).ok();
         parsed.map(|it| it.xmax.saturating_sub(it.in_progress.len() as u64))
@@ -296,7 +296,7 @@ pub fn is_later_snapshot(snapshot: &str, other: &str) -> bool {
 
 /// Returns an SQL expression for the age of the oldest transaction that `snapshot` may exclude, or -1
 /// if it is empty.
-pub fn snapshot_age_sql(snapshot: &str) -> String {
+pub(crate) fn snapshot_age_sql(snapshot: &str) -> String {
     match XidSnapshot::parse(snapshot) {
         Ok(parsed) => format!("age('{}'::xid)", parsed.xmin as u32),
         Err(_) => "-1".to_owned(),
@@ -305,7 +305,7 @@ pub fn snapshot_age_sql(snapshot: &str) -> String {
 
 /// Returns whether a replicated transaction is visible in `snapshot`. Implements
 /// `CdcSource::is_in`.
-pub fn snapshot_contains(origin: &SourceTransaction, snapshot: &str) -> Result<bool> {
+pub(crate) fn snapshot_contains(origin: &SourceTransaction, snapshot: &str) -> Result<bool> {
     let snapshot = XidSnapshot::parse(snapshot)?;
     match u32::try_from(origin.xid) {
         Ok(xid) => Ok(snapshot.is_visible(xid)),
@@ -317,7 +317,7 @@ pub fn snapshot_contains(origin: &SourceTransaction, snapshot: &str) -> Result<b
 }
 
 /// Returns the name of a job's replication slot and publication.
-pub fn slot_name(job: &JobUid) -> String {
+pub(crate) fn slot_name(job: &JobUid) -> String {
     format!("sterna_{job}")
 }
 

@@ -23,15 +23,15 @@ use crate::connection::{managed_services, replication};
 const TABLES_PER_QUERY: usize = 500;
 
 /// The alternative to granting the privileges that a publication of Sterna's own requires.
-pub const PUBLICATION_HINT: &str = "with --publication NAME, Sterna reads a publication that a DBA created and need not own the tables";
+pub(crate) const PUBLICATION_HINT: &str = "with --publication NAME, Sterna reads a publication that a DBA created and need not own the tables";
 
 /// The alternative to CDC on a server that has no publications.
-pub const SNAPSHOT_REMEDY: &str =
+pub(crate) const SNAPSHOT_REMEDY: &str =
     "-- omit --follow, --keep-log and --full-every to copy a consistent snapshot";
 
 /// The job options on which the prerequisites depend.
 #[derive(Clone, Copy)]
-pub struct CaptureOptions<'a> {
+pub(crate) struct CaptureOptions<'a> {
     /// Whether the job may set REPLICA IDENTITY FULL.
     pub sets_identity: bool,
     /// The publication that a DBA created, or `None` if the job creates its own.
@@ -43,7 +43,7 @@ pub struct CaptureOptions<'a> {
 }
 
 impl CaptureOptions<'_> {
-    pub fn from_spec(spec: &JobSpec) -> CaptureOptions<'_> {
+    pub(crate) fn from_spec(spec: &JobSpec) -> CaptureOptions<'_> {
         CaptureOptions {
             sets_identity: spec.set_replica_identity,
             defers_tables: spec.may_defer_tables(),
@@ -72,7 +72,7 @@ struct ReplicationSettingsRow {
 /// The replication properties of a relation that stores rows: an ordinary table or a leaf
 /// partition.
 #[derive(Clone, Debug, Deserialize)]
-pub struct LeafRelation {
+pub(crate) struct LeafRelation {
     /// Index of the job table that this relation is, or is a partition of.
     pub at: usize,
     /// The quoted, schema-qualified name.
@@ -95,13 +95,13 @@ pub struct LeafRelation {
 impl LeafRelation {
     /// Returns whether REPLICA IDENTITY FULL is a possible fix: it is not set yet, and would not
     /// make the server reject updates.
-    pub fn can_set_full_identity(&self) -> bool {
+    pub(crate) fn can_set_full_identity(&self) -> bool {
         !self.has_virtual && self.replica_identity != "f"
     }
 }
 
 /// Returns all unmet CDC prerequisites as one failure, or `None` if there are none.
-pub async fn unmet_prerequisites(
+pub(crate) async fn unmet_prerequisites(
     session: &mut PgSession,
     host: &PgEndpoint,
     tables: &[TableSchema],
@@ -163,7 +163,10 @@ pub async fn unmet_prerequisites(
 }
 
 /// Returns the reason why the server is a standby from which the job cannot read changes at all.
-pub fn standby_refusal(session: &PgSession, options: CaptureOptions<'_>) -> Option<&'static str> {
+pub(crate) fn standby_refusal(
+    session: &PgSession,
+    options: CaptureOptions<'_>,
+) -> Option<&'static str> {
     match (standby::can_decode(session), options.publication) {
         _ if !session.server.in_recovery => None,
         (true, Some(_)) => None,
@@ -176,7 +179,7 @@ pub fn standby_refusal(session: &PgSession, options: CaptureOptions<'_>) -> Opti
 }
 
 /// Adds the reasons why a DBA's publication would omit changes of the tables to `found`.
-pub async fn check_publication(
+pub(crate) async fn check_publication(
     session: &mut PgSession,
     host: &PgEndpoint,
     name: &str,
@@ -269,7 +272,7 @@ async fn check_server(
 }
 
 /// Like [`all_leaf_relations`], but only for the tables that the WAL covers.
-pub async fn leaf_relations(
+pub(crate) async fn leaf_relations(
     session: &mut PgSession,
     host: &PgEndpoint,
     tables: &[TableSchema],
@@ -280,12 +283,12 @@ pub async fn leaf_relations(
 }
 
 /// Returns whether the WAL covers all rows of a table, according to its inspected definition.
-pub fn is_logged(table: &TableSchema) -> bool {
+pub(crate) fn is_logged(table: &TableSchema) -> bool {
     Engine::Postgres.dialect().log_gap(table).is_none()
 }
 
 /// Returns the ordinary tables and leaf partitions that store the rows of `tables`.
-pub async fn all_leaf_relations(
+pub(crate) async fn all_leaf_relations(
     session: &mut PgSession,
     host: &PgEndpoint,
     tables: &[TableSchema],
@@ -394,7 +397,7 @@ fn check_relation(
 
 /// Describes why a relation's replica identity cannot identify changed rows, or returns `None` if
 /// it can.
-pub fn identity_problem(table: &TableSchema, relation: &LeafRelation) -> Option<String> {
+pub(crate) fn identity_problem(table: &TableSchema, relation: &LeafRelation) -> Option<String> {
     let name = &relation.name;
     if relation.replica_identity == "f" {
         return relation.has_virtual.then(|| {
@@ -425,7 +428,7 @@ pub fn identity_problem(table: &TableSchema, relation: &LeafRelation) -> Option<
 }
 
 /// Returns the statement that gives a relation a usable replica identity.
-pub fn identity_remedy(relation: &LeafRelation) -> String {
+pub(crate) fn identity_remedy(relation: &LeafRelation) -> String {
     let name = &relation.name;
     if relation.has_virtual {
         format!("ALTER TABLE {name} REPLICA IDENTITY DEFAULT; -- requires a primary key")

@@ -27,7 +27,7 @@ const SAME_TEXT_TYPES: [&[&str]; 2] = [&["text", "varchar"], &["int2", "int4", "
 
 /// What the schema history and the stream so far tell about the next Relation message.
 #[derive(Default)]
-pub struct LayoutEvidence {
+pub(super) struct LayoutEvidence {
     tables_by_oid: BTreeMap<u32, TableNo>,
     /// The transactions that have altered columns, and those of them that the stream has passed.
     altering: BTreeSet<u32>,
@@ -38,7 +38,7 @@ pub struct LayoutEvidence {
 }
 
 impl LayoutEvidence {
-    pub fn new(tables: &VersionsByTable) -> LayoutEvidence {
+    pub(super) fn new(tables: &VersionsByTable) -> LayoutEvidence {
         let mut evidence = LayoutEvidence::default();
         for (no, versions) in tables {
             evidence.tables_by_oid.insert(versions.planned.oid, *no);
@@ -51,7 +51,7 @@ impl LayoutEvidence {
         evidence
     }
 
-    pub fn record_commit(&mut self, xid: u32) {
+    pub(super) fn record_commit(&mut self, xid: u32) {
         self.committed.extend(self.altering.take(&xid));
     }
 

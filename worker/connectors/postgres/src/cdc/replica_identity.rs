@@ -28,7 +28,7 @@ const RESTORE_ONLY: &str = "[-1]";
 const IDENTITY_LOCK_KEY: i64 = 0x7374_6572_6e61;
 
 /// Acquires or releases the session-level advisory lock for replica identity changes.
-pub async fn set_identity_lock(session: &mut PgSession, take: bool) -> Result<()> {
+pub(crate) async fn set_identity_lock(session: &mut PgSession, take: bool) -> Result<()> {
     let verb = if take { "lock" } else { "unlock" };
     let sql = format!("SELECT pg_catalog.pg_advisory_{verb}({IDENTITY_LOCK_KEY})");
     session.run(&sql).await?;
@@ -38,7 +38,7 @@ pub async fn set_identity_lock(session: &mut PgSession, take: bool) -> Result<()
 /// Returns the statements that save the current replica identities and, if `may_change` is set, switch
 /// insufficient ones to FULL. They must run in the transaction that publishes the tables, because a
 /// published table without a replica identity rejects updates.
-pub async fn set_identity_statements(
+pub(crate) async fn set_identity_statements(
     session: &mut PgSession,
     host: &PgEndpoint,
     publication: &str,
@@ -133,7 +133,7 @@ async fn saved_by_other_jobs(
 /// Returns the statements that restore the saved replica identities. Tables in another publication
 /// are skipped, because their updates would fail. If the identity index was dropped, NOTHING is
 /// used, which matches the server's behavior.
-pub async fn restore_identity_statements(
+pub(crate) async fn restore_identity_statements(
     session: &mut PgSession,
     publication: &str,
 ) -> Result<Vec<String>> {
@@ -153,7 +153,7 @@ pub async fn restore_identity_statements(
 
 /// Adds new or recreated tables to the job's publication, and sets their replica identity if
 /// allowed. Implements `CdcSource::publish`.
-pub async fn add_to_publication(
+pub(crate) async fn add_to_publication(
     host: &PgEndpoint,
     job: &JobUid,
     tables: &[TablePlan],
@@ -201,7 +201,7 @@ pub async fn add_to_publication(
 /// Removes from the publications of `jobs` the tables that reject UPDATE and DELETE for lack of a
 /// replica identity, and the partitioned tables that publish them. Implements
 /// `CdcSource::unpublish_blocked_tables`.
-pub async fn unpublish_blocked_tables(
+pub(crate) async fn unpublish_blocked_tables(
     host: &PgEndpoint,
     jobs: &BTreeSet<JobUid>,
 ) -> Result<Vec<String>> {
@@ -253,7 +253,7 @@ pub async fn unpublish_blocked_tables(
 
 /// Returns the quoted names under which a publication lists a job table: its own, or those of its
 /// leaf partitions if the server cannot publish a partitioned table.
-pub async fn publishable_relations(
+pub(crate) async fn publishable_relations(
     session: &mut PgSession,
     host: &PgEndpoint,
     plan: &TablePlan,

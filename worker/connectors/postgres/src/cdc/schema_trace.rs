@@ -33,7 +33,7 @@ use crate::connection::session::PgEndpoint;
 const INSPECTIONS_MAX: u32 = 8;
 
 /// Implements `CdcSource::identify_tables`.
-pub async fn identify_tables(
+pub(crate) async fn identify_tables(
     host: &PgEndpoint,
     request: &StreamRequest,
     history: &SchemaHistory,
@@ -62,7 +62,7 @@ pub async fn identify_tables(
 }
 
 /// Implements `CdcSource::trace_schema`.
-pub async fn trace_schema(
+pub(crate) async fn trace_schema(
     host: &PgEndpoint,
     request: &StreamRequest,
     history: &SchemaHistory,

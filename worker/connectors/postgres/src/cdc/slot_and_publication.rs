@@ -16,7 +16,7 @@ use connector_base::{CaptureSetupRequest, CdcResource, Error, LeaseCheck, Result
 use tokio::time::{Instant, sleep, timeout};
 
 use super::catalog_lookup::{self, StreamCatalog};
-pub use super::position::slot_name;
+pub(crate) use super::position::slot_name;
 use super::position::{self, HistoryMark, SlotIdentity, XidSnapshot};
 use super::replica_identity::publishable_relations;
 use super::schema_poll::{PolledPublication, SchemaPoller};
@@ -43,7 +43,7 @@ const PING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Creates the job's publication and replication slot, and returns the start position for CDC.
 /// Removes both again on failure. Implements `CdcSource::secure`.
-pub async fn set_up_replication(
+pub(crate) async fn set_up_replication(
     host: &PgEndpoint,
     mut work: CaptureSetupRequest,
 ) -> Result<StartPosition> {
@@ -380,7 +380,7 @@ async fn open_transactions_error(session: &mut PgSession, xids: Option<&[u64]>) 
 }
 
 /// Drops the job's replication slot and publication. Implements `CdcSource::release`.
-pub async fn tear_down_replication(host: &PgEndpoint, job: &JobUid) -> Result<()> {
+pub(crate) async fn tear_down_replication(host: &PgEndpoint, job: &JobUid) -> Result<()> {
     let mut session = host.open(Role::Source, PgPurpose::Ddl).await?;
     let name = slot_name(job);
     let is_copy = format!(
@@ -401,7 +401,7 @@ pub async fn tear_down_replication(host: &PgEndpoint, job: &JobUid) -> Result<()
 
 /// Holds a shared advisory lock derived from the slot name, which shows that the job is running
 /// even while the slot is inactive. Returns only on error. Implements `CdcSource::attend`.
-pub async fn hold_liveness_lock(host: &PgEndpoint, job: &JobUid) -> Result<()> {
+pub(crate) async fn hold_liveness_lock(host: &PgEndpoint, job: &JobUid) -> Result<()> {
     let mut session = host.open(Role::Source, PgPurpose::Read).await?;
     let lock = format!(
         "SELECT pg_catalog.pg_advisory_lock_shared(pg_catalog.hashtextextended({}, 0))",
@@ -416,7 +416,7 @@ pub async fn hold_liveness_lock(host: &PgEndpoint, job: &JobUid) -> Result<()> {
 
 /// Returns an SQL condition that holds if a running job has the advisory lock for the slot named by
 /// the expression `slot`.
-pub fn has_running_job_sql(slot: &str) -> String {
+pub(crate) fn has_running_job_sql(slot: &str) -> String {
     format!(
         "EXISTS (SELECT FROM pg_catalog.pg_locks l WHERE l.locktype = 'advisory' AND l.objsubid = 1 AND \
          (l.classid::int8 << 32) | l.objid::int8 = hashtextextended({slot}, 0))"
@@ -425,7 +425,7 @@ pub fn has_running_job_sql(slot: &str) -> String {
 
 /// Lists Sterna's replication slots and publications in this database, with the WAL that each
 /// retains. Implements `CdcSource::kept`.
-pub async fn list_slots(host: &PgEndpoint) -> Result<Vec<CdcResource>> {
+pub(crate) async fn list_slots(host: &PgEndpoint) -> Result<Vec<CdcResource>> {
     let mut session = host.open(Role::Source, PgPurpose::Read).await?;
     let sql = format!(
         "SELECT name, (active OR {})::text, greatest(coalesce(pg_wal_lsn_diff({}, \
@@ -537,7 +537,7 @@ async fn drop_publication_transactions(session: &mut PgSession, name: &str) -> R
 }
 
 /// Returns whether a session is using the replication slot.
-pub async fn is_slot_active(session: &mut PgSession, name: &str) -> Result<bool> {
+pub(crate) async fn is_slot_active(session: &mut PgSession, name: &str) -> Result<bool> {
     let sql = format!(
         "SELECT active::text FROM pg_catalog.pg_replication_slots WHERE slot_name = {}",
         quote_literal(name)
@@ -546,7 +546,7 @@ pub async fn is_slot_active(session: &mut PgSession, name: &str) -> Result<bool>
 }
 
 /// Terminates the session that is using the replication slot, if any.
-pub async fn terminate_slot_user(session: &mut PgSession, name: &str) -> Result<()> {
+pub(crate) async fn terminate_slot_user(session: &mut PgSession, name: &str) -> Result<()> {
     let sql = format!(
         "SELECT pg_catalog.pg_terminate_backend(active_pid)::text FROM \
          pg_catalog.pg_replication_slots WHERE slot_name = {} AND active_pid IS NOT NULL",
@@ -558,7 +558,7 @@ pub async fn terminate_slot_user(session: &mut PgSession, name: &str) -> Result<
 
 /// Reads the server's system identifier and timeline, and combines them with the database, the slot
 /// and the `external` publication, without which a standby is refused.
-pub async fn read_identity(
+pub(crate) async fn read_identity(
     session: &mut PgSession,
     host: &PgEndpoint,
     slot: &str,
@@ -579,7 +579,7 @@ pub async fn read_identity(
 
 /// Fails unless the publication still publishes all operations for all `tables`. Changes made while
 /// a table is unpublished would be lost silently.
-pub async fn check_publication(
+pub(crate) async fn check_publication(
     session: &mut PgSession,
     name: &str,
     tables: &[String],
@@ -625,7 +625,7 @@ pub async fn check_publication(
 
 /// Fails with [`Code::LogLost`] unless the replication slot is valid and can still deliver all
 /// changes from the given LSN.
-pub async fn check_slot(session: &mut PgSession, slot: &str, from: u64) -> Result<()> {
+pub(crate) async fn check_slot(session: &mut PgSession, slot: &str, from: u64) -> Result<()> {
     let lost = |problem: &str, step: &str| {
         let mut error =
             Error::permanent(Code::LogLost, format!("replication slot {slot} {problem}"));

@@ -50,7 +50,7 @@ const MAY_BE_SYNCHRONOUS: &str = "SELECT (pg_catalog.current_setting('synchronou
     ~* '[*]|[[:<:]]sterna[[:>:]]')::text";
 
 /// An active logical replication connection.
-pub struct SlotReceiver {
+pub(super) struct SlotReceiver {
     client: ReplicationClient,
     name: String,
     retains_wal: bool,
@@ -69,7 +69,7 @@ pub struct SlotReceiver {
 }
 
 /// The server, replication slot, publication and LSN from which streaming starts.
-pub struct ReplicationStart<'a> {
+pub(super) struct ReplicationStart<'a> {
     pub host: &'a PgEndpoint,
     pub identity: &'a SlotIdentity,
     pub publication: &'a str,
@@ -81,7 +81,7 @@ pub struct ReplicationStart<'a> {
 impl SlotReceiver {
     /// Starts streaming from the replication slot. A session that still uses the slot after the
     /// grace period belongs to a previous owner of the task, and is terminated.
-    pub async fn open(
+    pub(super) async fn open(
         start: ReplicationStart<'_>,
         session: &mut PgSession,
     ) -> Result<SlotReceiver> {
@@ -119,7 +119,7 @@ impl SlotReceiver {
     }
 
     /// Returns the next event, or `None` if none arrives within `wait`.
-    pub async fn next(&mut self, wait: Duration) -> Result<Option<ReplicationEvent>> {
+    pub(super) async fn next(&mut self, wait: Duration) -> Result<Option<ReplicationEvent>> {
         let received = match self.client.recv().now_or_never() {
             Some(received) => received,
             None => match timeout(wait, self.client.recv()).await {
@@ -146,14 +146,14 @@ impl SlotReceiver {
 
     /// Acknowledges `lsn`, so that the server can remove older WAL. Does nothing if the slot must
     /// not advance.
-    pub fn confirm(&mut self, lsn: u64) {
+    pub(super) fn confirm(&mut self, lsn: u64) {
         if !self.retains_wal {
             self.confirmed = self.confirmed.max(lsn);
             self.client.update_applied_lsn(Lsn::from_u64(lsn));
         }
     }
 
-    pub fn is_flush_due(&self) -> bool {
+    pub(crate) fn is_flush_due(&self) -> bool {
         self.confirmed > self.flushed
             && self
                 .checked_at
@@ -162,7 +162,7 @@ impl SlotReceiver {
 
     /// Advances the slot to the confirmed LSN, unless a commit could take that for a standby's
     /// acknowledgement. The setting is read after those commits, so a later change cannot affect them.
-    pub async fn flush(&mut self, session: &mut PgSession) -> Result<()> {
+    pub(super) async fn flush(&mut self, session: &mut PgSession) -> Result<()> {
         let matches = session.scalar(MAY_BE_SYNCHRONOUS).await?;
         self.may_be_synchronous = matches.as_deref() != Some("false");
         self.checked_at = Some(Instant::now());
@@ -173,14 +173,14 @@ impl SlotReceiver {
         Ok(())
     }
 
-    pub fn is_reopen_due(&self) -> bool {
+    pub(crate) fn is_reopen_due(&self) -> bool {
         let lifetime = self.startup_time.unwrap_or_default() * REOPEN_FACTOR;
         self.may_be_synchronous
             && self.opened_at.elapsed() >= lifetime.clamp(REOPEN_AFTER_MIN, REOPEN_AFTER_MAX)
     }
 
     /// Advances the slot through a new connection. `from` must lie between transactions.
-    pub async fn reopen(
+    pub(super) async fn reopen(
         &mut self,
         host: &PgEndpoint,
         identity: &SlotIdentity,

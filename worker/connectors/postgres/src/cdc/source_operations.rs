@@ -23,7 +23,7 @@ use crate::connection::session::{PgEndpoint, PgPurpose};
 /// written for a while, and no stream can advance past that record.
 const PARTIAL_RECORD_BYTES: u64 = 16 << 10;
 
-pub async fn cdc_availability(
+pub(crate) async fn cdc_availability(
     host: &PgEndpoint,
     tables: &[TableSchema],
     spec: &JobSpec,
@@ -38,7 +38,7 @@ pub async fn cdc_availability(
     )
 }
 
-pub async fn full_row_logging_sql(
+pub(crate) async fn full_row_logging_sql(
     host: &PgEndpoint,
     tables: &[TableSchema],
 ) -> Result<Vec<String>> {
@@ -55,18 +55,18 @@ pub async fn full_row_logging_sql(
     Ok(statements.collect())
 }
 
-pub async fn establish_start_position(
+pub(crate) async fn establish_start_position(
     host: &PgEndpoint,
     work: CaptureSetupRequest,
 ) -> Result<StartPosition> {
     slot_and_publication::set_up_replication(host, work).await
 }
 
-pub async fn release_slot(host: &PgEndpoint, job: &JobUid) -> Result<()> {
+pub(crate) async fn release_slot(host: &PgEndpoint, job: &JobUid) -> Result<()> {
     slot_and_publication::tear_down_replication(host, job).await
 }
 
-pub async fn read_host_info(host: &PgEndpoint) -> Result<HostInfo> {
+pub(crate) async fn read_host_info(host: &PgEndpoint) -> Result<HostInfo> {
     let mut session = host.open(Role::Source, PgPurpose::Read).await?;
     // Most roles cannot read `data_directory`.
     let sql = "SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::bigint::text, CASE WHEN \
@@ -80,7 +80,7 @@ pub async fn read_host_info(host: &PgEndpoint) -> Result<HostInfo> {
     })
 }
 
-pub async fn read_wal_state(
+pub(crate) async fn read_wal_state(
     host: &PgEndpoint,
     job: &JobUid,
     position: &Position,
@@ -110,7 +110,10 @@ pub async fn read_wal_state(
 
 /// Parses a `--from` position of the form `slot@LSN`, and verifies that the replication slot and a
 /// publication with the same name exist.
-pub async fn resolve_start_position(host: &PgEndpoint, requested: &str) -> Result<StartPosition> {
+pub(crate) async fn resolve_start_position(
+    host: &PgEndpoint,
+    requested: &str,
+) -> Result<StartPosition> {
     let usage = |why: String| {
         let mut error = Error::permanent(Code::Usage, format!("--from {requested:?}: {why}"));
         let fix = "SELECT slot_name || '@' || confirmed_flush_lsn FROM pg_replication_slots";
@@ -155,7 +158,7 @@ pub async fn resolve_start_position(host: &PgEndpoint, requested: &str) -> Resul
     })
 }
 
-pub async fn check_retained(host: &PgEndpoint, start: &StartPosition) -> Result<()> {
+pub(crate) async fn check_retained(host: &PgEndpoint, start: &StartPosition) -> Result<()> {
     let identity = position::SlotIdentity::parse(&start.identity)?;
     let mut session = host.open(Role::Source, PgPurpose::Read).await?;
     timeline::ensure_unchanged(&mut session, host, &identity).await?;
@@ -168,18 +171,18 @@ pub async fn check_retained(host: &PgEndpoint, start: &StartPosition) -> Result<
 
 /// Moves a position back to `lsn` but keeps its catalog snapshot. With an older snapshot, the DDL
 /// that caused a reload would be reported again.
-pub fn rewind(position: &Position, lsn: u64) -> Position {
+pub(crate) fn rewind(position: &Position, lsn: u64) -> Position {
     let rewound = position::with_catalog_state(lsn, &position::parse_catalog_state(&position.text));
     position::with_mark(rewound, position::HistoryMark::parse(&position.text))
 }
 
-pub fn is_visible_in_snapshot(origin: &SourceTransaction, snapshot: &str) -> Result<bool> {
+pub(crate) fn is_visible_in_snapshot(origin: &SourceTransaction, snapshot: &str) -> Result<bool> {
     position::snapshot_contains(origin, snapshot)
 }
 
 /// Updates `objects` with the source's current enum and sequence values, which logical decoding
 /// does not deliver.
-pub async fn refresh_objects(
+pub(crate) async fn refresh_objects(
     host: &PgEndpoint,
     objects: &mut [SchemaObject],
     spec: &JobSpec,
@@ -207,7 +210,7 @@ pub async fn refresh_objects(
     Ok(())
 }
 
-pub async fn next_sequence_values(
+pub(crate) async fn next_sequence_values(
     host: &PgEndpoint,
     planned: &[&TableSchema],
 ) -> Result<Vec<Option<u64>>> {

@@ -23,12 +23,12 @@ const RECORD_REPLAY_WAIT: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The statement that lets a standby of an idle primary finish creating a replication slot.
-pub const IDLE_PRIMARY_REMEDY: &str =
+pub(crate) const IDLE_PRIMARY_REMEDY: &str =
     "SELECT pg_log_standby_snapshot(); -- on the primary, while the job waits to start CDC";
 
 /// Returns an SQL expression for the result of the WAL function `on_primary`, or on a standby for
 /// the end of the replayed WAL.
-pub fn wal_lsn_sql(on_primary: &str) -> String {
+pub(crate) fn wal_lsn_sql(on_primary: &str) -> String {
     format!(
         "(CASE WHEN pg_catalog.pg_is_in_recovery() THEN pg_catalog.pg_last_wal_replay_lsn() ELSE \
          pg_catalog.{on_primary}() END)"
@@ -36,18 +36,18 @@ pub fn wal_lsn_sql(on_primary: &str) -> String {
 }
 
 /// Returns the end of the WAL that the server has written or, as a standby, replayed.
-pub async fn wal_end_lsn(session: &mut PgSession) -> Result<u64> {
+pub(crate) async fn wal_end_lsn(session: &mut PgSession) -> Result<u64> {
     let sql = format!("SELECT {}::text", wal_lsn_sql("pg_current_wal_insert_lsn"));
     position::require_lsn(session.scalar(&sql).await?)
 }
 
 /// Returns whether the server's version allows CDC while it is a standby.
-pub fn can_decode(session: &PgSession) -> bool {
+pub(crate) fn can_decode(session: &PgSession) -> bool {
     session.server.has(Feature::StandbyDecoding)
 }
 
 /// Adds the standby's unsuitable settings to `found`.
-pub async fn check_settings(session: &mut PgSession, found: &mut CdcBlockers) -> Result<()> {
+pub(crate) async fn check_settings(session: &mut PgSession, found: &mut CdcBlockers) -> Result<()> {
     let feedback = session.scalar("SHOW hot_standby_feedback").await?;
     if feedback.as_deref() != Some("on") {
         let what = "hot_standby_feedback is off, so vacuum on the primary would invalidate the \
@@ -61,7 +61,7 @@ pub async fn check_settings(session: &mut PgSession, found: &mut CdcBlockers) ->
 
 /// Returns the error for a pinned read in an earlier snapshot, whose open transactions a standby
 /// cannot list afterwards.
-pub fn shared_snapshot_error(table: &str) -> Error {
+pub(crate) fn shared_snapshot_error(table: &str) -> Error {
     let what = format!("the copy of table {table} was planned for a primary, not for a standby");
     let mut error = Error::permanent(Code::LogUnusable, what);
     let fix = "use the primary server in the source URL";
@@ -70,7 +70,7 @@ pub fn shared_snapshot_error(table: &str) -> Error {
 }
 
 /// Returns the error for a replication slot that could not be created in time.
-pub fn slot_timeout_error() -> Error {
+pub(crate) fn slot_timeout_error() -> Error {
     let what = format!(
         "cannot start CDC: the standby could not create a replication slot within {} minutes, \
          because the primary is idle or has an open transaction, or replay has stopped",
@@ -83,7 +83,7 @@ pub fn slot_timeout_error() -> Error {
 
 /// Returns an LSN after every visible commit. A commit becomes visible just before the replay LSN
 /// passes its record, so a record that is being replayed is waited for.
-pub async fn replayed_lsn(session: &mut PgSession) -> Result<u64> {
+pub(crate) async fn replayed_lsn(session: &mut PgSession) -> Result<u64> {
     let sql = format!(
         "SELECT {}::text, pg_catalog.pg_last_wal_receive_lsn()::text",
         wal_lsn_sql("pg_current_wal_insert_lsn")
@@ -118,7 +118,7 @@ fn snapshot_query(earlier: &str) -> String {
 }
 
 /// Returns a snapshot whose visible transactions are visible to all later statements.
-pub async fn lower_bound_snapshot(session: &mut PgSession, earlier: &str) -> Result<String> {
+pub(crate) async fn lower_bound_snapshot(session: &mut PgSession, earlier: &str) -> Result<String> {
     let snapshot = session.scalar(&snapshot_query(earlier)).await?;
     Ok(snapshot.unwrap_or_default())
 }
@@ -126,7 +126,7 @@ pub async fn lower_bound_snapshot(session: &mut PgSession, earlier: &str) -> Res
 /// Runs `begin`, which starts a repeatable-read transaction, and returns that transaction's exact
 /// snapshot. The result is exact if it equals one from just before the transaction, because no
 /// transaction ended in between.
-pub async fn begin_with_snapshot(session: &mut PgSession, begin: &str) -> Result<String> {
+pub(crate) async fn begin_with_snapshot(session: &mut PgSession, begin: &str) -> Result<String> {
     let deadline = Instant::now() + Duration::from_millis(limits::BEGIN_DEADLINE_MS);
     let mut latest = lower_bound_snapshot(session, "").await?;
     while Instant::now() < deadline {

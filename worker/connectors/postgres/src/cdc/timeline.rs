@@ -24,7 +24,7 @@ const CHECKPOINT_TIMELINE_QUERY: &str =
 
 /// A server's timeline and those that precede it.
 #[derive(Debug, PartialEq, Eq)]
-pub struct TimelineHistory {
+pub(crate) struct TimelineHistory {
     pub current: u32,
     /// Each earlier timeline and the LSN at which the next one forked from it, oldest first.
     forks: Vec<(u32, u64)>,
@@ -33,12 +33,12 @@ pub struct TimelineHistory {
 impl TimelineHistory {
     /// Asks the server through a replication connection, because no SQL function reports the history,
     /// or a standby's timeline, to an unprivileged role.
-    pub async fn read(host: &PgEndpoint) -> Result<TimelineHistory> {
+    pub(crate) async fn read(host: &PgEndpoint) -> Result<TimelineHistory> {
         Ok(identify_system(host).await?.1)
     }
 
     /// Parses a history file, whose entries have a timeline, an LSN and a reason.
-    pub fn parse(current: u32, file: &str) -> TimelineHistory {
+    pub(crate) fn parse(current: u32, file: &str) -> TimelineHistory {
         let entry = |line: &str| {
             let mut words = line.split_whitespace();
             let timeline = words.next()?.parse().ok()?;
@@ -49,14 +49,14 @@ impl TimelineHistory {
     }
 
     /// Returns the LSN at which `timeline` ends in this history, if it is an earlier timeline.
-    pub fn end_of(&self, timeline: u32) -> Option<u64> {
+    pub(crate) fn end_of(&self, timeline: u32) -> Option<u64> {
         let fork = self.forks.iter().find(|(earlier, _)| *earlier == timeline);
         fork.map(|(_, lsn)| *lsn)
     }
 
     /// Returns the LSN at which `timeline`, which must be part of this history, begins. The first
     /// timeline has none.
-    pub fn start_of(&self, timeline: u32) -> Option<u64> {
+    pub(crate) fn start_of(&self, timeline: u32) -> Option<u64> {
         let fork = self.forks.iter().rfind(|(earlier, _)| *earlier < timeline);
         fork.map(|(_, lsn)| *lsn)
     }
@@ -90,7 +90,10 @@ async fn identify_system(host: &PgEndpoint) -> Result<(String, TimelineHistory)>
 }
 
 /// Returns the system identifier, through a replication connection if SQL does not give it.
-pub async fn system_identifier(session: &mut PgSession, host: &PgEndpoint) -> Result<String> {
+pub(crate) async fn system_identifier(
+    session: &mut PgSession,
+    host: &PgEndpoint,
+) -> Result<String> {
     match session.system_identifier().await? {
         Some(system) => Ok(system),
         None => Ok(identify_system(host).await?.0),
@@ -98,7 +101,7 @@ pub async fn system_identifier(session: &mut PgSession, host: &PgEndpoint) -> Re
 }
 
 /// Returns the server's start time in Unix milliseconds, or 0 if the role cannot read it.
-pub async fn server_run(session: &mut PgSession) -> Result<u64> {
+pub(crate) async fn server_run(session: &mut PgSession) -> Result<u64> {
     let sql =
         "SELECT (extract(epoch FROM pg_catalog.pg_postmaster_start_time()) * 1000)::int8::text";
     let started = session.scalar_if_available(sql).await?;
@@ -106,7 +109,7 @@ pub async fn server_run(session: &mut PgSession) -> Result<u64> {
 }
 
 /// Returns the current timeline, through a replication connection if SQL does not give it.
-pub async fn current_timeline(session: &mut PgSession, host: &PgEndpoint) -> Result<u32> {
+pub(crate) async fn current_timeline(session: &mut PgSession, host: &PgEndpoint) -> Result<u32> {
     match query_timeline(session, PRIMARY_TIMELINE_QUERY).await? {
         Some(timeline) => Ok(timeline),
         None => Ok(TimelineHistory::read(host).await?.current),
@@ -114,7 +117,7 @@ pub async fn current_timeline(session: &mut PgSession, host: &PgEndpoint) -> Res
 }
 
 /// Returns the latest timeline that the control file or the WAL receiver shows, if any.
-pub async fn latest_known_timeline(session: &mut PgSession) -> Result<Option<u32>> {
+pub(crate) async fn latest_known_timeline(session: &mut PgSession) -> Result<Option<u32>> {
     let mut latest = None;
     for sql in [
         CHECKPOINT_TIMELINE_QUERY,
@@ -133,7 +136,7 @@ async fn query_timeline(session: &mut PgSession, sql: &str) -> Result<Option<u32
 
 /// Fails with [`Code::SourceOther`] if the server has moved to a later timeline than the job's. A
 /// standby that stays in recovery shows this only after its next restartpoint.
-pub async fn ensure_unchanged(
+pub(crate) async fn ensure_unchanged(
     session: &mut PgSession,
     host: &PgEndpoint,
     expected: &SlotIdentity,

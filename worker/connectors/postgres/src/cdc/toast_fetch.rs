@@ -25,7 +25,7 @@ const KEYS_MAX: usize = 500;
 
 /// Opens a repeatable-read transaction from which rows can be fetched, and returns its snapshot and
 /// LSN. Implements `CdcSource::hold`.
-pub async fn hold_snapshot(host: &PgEndpoint) -> Result<LookupSnapshot> {
+pub(crate) async fn hold_snapshot(host: &PgEndpoint) -> Result<LookupSnapshot> {
     let mut session = host.open(Role::Source, PgPurpose::Read).await?;
     let begin = "BEGIN TRANSACTION ISOLATION LEVEL REPEATABLE READ READ ONLY";
     // Read the LSN immediately after the snapshot is taken.

@@ -11,13 +11,13 @@ use crate::read::source_write_detection;
 /// Returns a position after every commit acknowledged so far. It is the LSN of a newly committed
 /// logical message, so a stream reaches it promptly even on an otherwise idle server. On a
 /// standby it is the end of the replayed WAL.
-pub async fn current_wal_end(host: &PgEndpoint) -> Result<Position> {
+pub(crate) async fn current_wal_end(host: &PgEndpoint) -> Result<Position> {
     read_wal_end(host.open(Role::Source, PgPurpose::Load).await?).await
 }
 
 /// Returns [`current_wal_end`] to a job that has a replication slot. Implements
 /// `CdcSource::log_end`.
-pub async fn followed_wal_end(host: &PgEndpoint) -> Result<Position> {
+pub(crate) async fn followed_wal_end(host: &PgEndpoint) -> Result<Position> {
     let mut session = host.open(Role::Source, PgPurpose::Load).await?;
     failover_slots::ensure_not_demoted(host, &mut session).await?;
     read_wal_end(session).await
@@ -25,7 +25,7 @@ pub async fn followed_wal_end(host: &PgEndpoint) -> Result<Position> {
 
 /// Returns a position after every visible commit, without writing to the WAL. Implements
 /// `CdcSource::written_end`.
-pub async fn written_wal_end(host: &PgEndpoint) -> Result<Position> {
+pub(crate) async fn written_wal_end(host: &PgEndpoint) -> Result<Position> {
     let mut session = host.open(Role::Source, PgPurpose::Read).await?;
     failover_slots::ensure_not_demoted(host, &mut session).await?;
     let lsn = if session.server.in_recovery {

@@ -31,7 +31,7 @@ const DETAILS_QUERY: &str = "SELECT 0, (SELECT count(*) FROM pg_stat_get_wal_sen
     FROM pg_stat_get_wal_senders() JOIN pg_stat_get_activity(NULL) USING (pid) \
     WHERE application_name <> 'sterna' HAVING current_setting('wal_level') = 'logical'";
 
-pub async fn server_capacity(session: &mut PgSession) -> Result<ServerCapacity> {
+pub(crate) async fn server_capacity(session: &mut PgSession) -> Result<ServerCapacity> {
     let sql = format!("{LIMITS_QUERY} UNION ALL {DETAILS_QUERY}");
     let rows = match session.rows(&sql).await {
         Err(failed) if is_unavailable(&failed.error) => session.rows(LIMITS_QUERY).await?,
@@ -61,7 +61,7 @@ pub async fn server_capacity(session: &mut PgSession) -> Result<ServerCapacity> 
 }
 
 /// Returns the number of connections that Sterna could use if the server had no other clients.
-pub async fn connections_max(session: &mut PgSession) -> Result<u32> {
+pub(crate) async fn connections_max(session: &mut PgSession) -> Result<u32> {
     let row = session
         .row("SHOW max_connections")
         .await?

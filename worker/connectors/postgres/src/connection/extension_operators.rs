@@ -16,7 +16,7 @@ const IMPLICIT_OPERATOR_KEYWORDS: [&str; 4] = ["DISTINCT", "NULLIF", "CASE", "JO
 
 /// Returns a script that runs `sql` with the schemas of extensions in `search_path`, if `sql` may need
 /// them. The setting is local, so a rollback also restores the path.
-pub fn with_extension_operators(sql: &str) -> Cow<'_, str> {
+pub(crate) fn with_extension_operators(sql: &str) -> Cow<'_, str> {
     let syntax = Syntax {
         escape_strings: true,
         dollar_strings: true,

@@ -10,7 +10,7 @@ use super::session::PgSession;
 
 /// Returns the progress of the task that builds the indexes of `table` in order or, if it has none,
 /// its primary key. `name` is the table's qualified name.
-pub async fn read(
+pub(crate) async fn read(
     session: &mut PgSession,
     table: &TableSchema,
     name: &str,

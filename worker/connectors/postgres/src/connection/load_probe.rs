@@ -54,7 +54,7 @@ const REPLICA_LAG_QUERY: &str = "SELECT count(*)::text, coalesce(max(extract(epo
 /// Query for the server's start time, whose microsecond precision makes it a server identifier.
 const START_TIME_QUERY: &str = "SELECT extract(epoch FROM pg_postmaster_start_time())::text";
 
-pub struct PostgresLoadProbe {
+pub(crate) struct PostgresLoadProbe {
     session: PgSession,
     host: PgEndpoint,
     transactions: TransactionCounter,
@@ -174,7 +174,7 @@ impl TransactionCounter {
     }
 }
 
-pub async fn open_load_probe(host: &PgEndpoint) -> Result<PostgresLoadProbe> {
+pub(crate) async fn open_load_probe(host: &PgEndpoint) -> Result<PostgresLoadProbe> {
     let mut session = host.open(Role::Source, PgPurpose::Read).await?;
     let patience = format!("SET lock_timeout = {}", PROBE_LOCK_TIMEOUT.as_millis());
     session.run(&patience).await?;

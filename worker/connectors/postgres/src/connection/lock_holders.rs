@@ -9,17 +9,17 @@ use super::session::{PgEndpoint, PgPurpose, PgSession};
 const LISTED_MAX: usize = 3;
 
 /// SQL expression that describes a `pg_stat_activity` row for messages.
-pub const DESCRIBE_SESSION: &str = "'session ' || pid || coalesce(' of ' || usename, '') || \
+pub(crate) const DESCRIBE_SESSION: &str = "'session ' || pid || coalesce(' of ' || usename, '') || \
      coalesce(' on ' || datname, '') || ' (' || coalesce(nullif(application_name, '') || ', ', '') \
      || coalesce(state, 'in progress') || coalesce(', since ' || date_trunc('second', \
      xact_start)::text, '') || ')'";
 
 /// SQL expression that describes a `pg_prepared_xacts` row for messages.
-pub const DESCRIBE_PREPARED: &str = "'prepared transaction ' || quote_literal(gid) || ' of ' || owner || ' on ' \
+pub(crate) const DESCRIBE_PREPARED: &str = "'prepared transaction ' || quote_literal(gid) || ' of ' || owner || ' on ' \
      || database || ' (since ' || date_trunc('second', prepared)::text || ')'";
 
 /// An open or prepared transaction that has written data.
-pub struct OpenWriteTransaction {
+pub(crate) struct OpenWriteTransaction {
     pub xid: String,
     /// A description of the session or prepared transaction.
     pub description: String,
@@ -28,7 +28,9 @@ pub struct OpenWriteTransaction {
 }
 
 /// Lists all open and prepared transactions on the server that have written data, oldest first.
-pub async fn open_transactions(session: &mut PgSession) -> Result<Vec<OpenWriteTransaction>> {
+pub(crate) async fn open_transactions(
+    session: &mut PgSession,
+) -> Result<Vec<OpenWriteTransaction>> {
     let sql = format!(
         "SELECT xid, who, fix FROM (SELECT backend_xid::text AS xid, {DESCRIBE_SESSION} AS who, 'SELECT \
          pg_terminate_backend(' || pid || ')' AS fix, xact_start AS since FROM \
@@ -51,7 +53,7 @@ pub async fn open_transactions(session: &mut PgSession) -> Result<Vec<OpenWriteT
 
 /// Describes the open transactions or lock holders for which the job is waiting, if any. Implements
 /// `Connector::waits_for`.
-pub async fn describe_blockers(
+pub(crate) async fn describe_blockers(
     host: &PgEndpoint,
     waiting: WaitCondition,
 ) -> Result<Option<String>> {

@@ -13,14 +13,14 @@ const SERVICES: [(&str, &str); 3] = [
 const RDS_ROLE: &str = "rds_superuser";
 
 /// Returns the role that identifies the server's managed service, or `None` if none is detected.
-pub async fn detect_service_role(session: &mut PgSession) -> Option<String> {
+pub(crate) async fn detect_service_role(session: &mut PgSession) -> Option<String> {
     let roles = SERVICES.map(|(role, _)| format!("'{role}'")).join(", ");
     let sql = format!("SELECT rolname::text FROM pg_catalog.pg_roles WHERE rolname IN ({roles})");
     session.scalar(&sql).await.ok().flatten()
 }
 
 /// Rewrites remedies that require a superuser into their equivalents on the managed service.
-pub fn adapt_remedies(fixes: &mut [String], role: &str) {
+pub(crate) fn adapt_remedies(fixes: &mut [String], role: &str) {
     for fix in fixes {
         *fix = adapt_remedy(fix, role);
     }

@@ -12,7 +12,7 @@ use super::session::{PgEndpoint, PgSession};
 /// Returns `Probed::Known` if the state of every client session that meets `condition` is visible.
 /// The condition may use `pid`, `datname`, `usename` and `application_name`, which every role can
 /// read.
-pub async fn probe_session_visibility(
+pub(crate) async fn probe_session_visibility(
     session: &mut PgSession,
     host: &PgEndpoint,
     condition: &str,
@@ -36,7 +36,7 @@ pub async fn probe_session_visibility(
 
 /// Reports that `subject` is hidden because the role lacks `pg_read_all_stats`, with the GRANT that
 /// fixes it.
-pub fn missing_stats_privilege(host: &PgEndpoint, subject: &str) -> NotVisible {
+pub(crate) fn missing_stats_privilege(host: &PgEndpoint, subject: &str) -> NotVisible {
     let user = ident(&host.options.user);
     NotVisible::new(subject, format!("GRANT pg_read_all_stats TO {user}"))
 }

@@ -2,23 +2,23 @@
 //! this module.
 
 /// Quotes an identifier.
-pub fn ident(name: &str) -> String {
+pub(crate) fn ident(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 
 /// Quotes identifiers and joins them with commas.
-pub fn idents<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
+pub(crate) fn idents<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
     names.into_iter().map(ident).collect::<Vec<_>>().join(", ")
 }
 
 /// Returns the quoted, schema-qualified name of an object.
-pub fn qualified(schema: &str, name: &str) -> String {
+pub(crate) fn qualified(schema: &str, name: &str) -> String {
     format!("{}.{}", ident(schema), ident(name))
 }
 
 /// Quotes a string literal so that it is independent of `standard_conforming_strings`. PostgreSQL
 /// text cannot contain NUL, so a NUL is escaped in a form that the server rejects.
-pub fn quote_literal(value: &str) -> String {
+pub(crate) fn quote_literal(value: &str) -> String {
     let doubled = value.replace('\'', "''");
     if doubled.contains(['\\', '\0']) {
         let escaped = doubled.replace('\\', "\\\\").replace('\0', "\\000");

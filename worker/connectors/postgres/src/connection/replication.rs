@@ -16,12 +16,12 @@ use super::startup::{ConnectError, Protocol, RELAY_PORT};
 use crate::error::PgError;
 
 /// The remedy for a pooler that rejects replication connections.
-pub const POOLER_REMEDY: &str =
+pub(crate) const POOLER_REMEDY: &str =
     "use the address of the PostgreSQL server in the URL instead of the pooler";
 
 /// Connects a replication client, which stays connected while the relay exists. The address and credentials in
 /// `config` are not used.
-pub async fn connect_replication(
+pub(crate) async fn connect_replication(
     host: &PgEndpoint,
     mut config: ReplicationConfig,
     flush: FlushReport,
@@ -49,7 +49,11 @@ pub async fn connect_replication(
 }
 
 /// Returns the client settings for streaming from `slot`.
-pub fn replication_config(host: &PgEndpoint, slot: &str, publication: &str) -> ReplicationConfig {
+pub(crate) fn replication_config(
+    host: &PgEndpoint,
+    slot: &str,
+    publication: &str,
+) -> ReplicationConfig {
     ReplicationConfig::new(
         "",
         host.options.user.clone(),
@@ -62,7 +66,7 @@ pub fn replication_config(host: &PgEndpoint, slot: &str, publication: &str) -> R
 
 /// Tries a replication connection, and returns an error message if a proxy rejects it. Other checks
 /// report the server's own refusals.
-pub async fn detect_pooler_rejection(host: &PgEndpoint) -> Option<String> {
+pub(crate) async fn detect_pooler_rejection(host: &PgEndpoint) -> Option<String> {
     // protocol_violation, feature_not_supported
     const UNSUPPORTED_SQLSTATES: [&str; 2] = ["08P01", "0A000"];
     let config = replication_config(host, "none", "none");

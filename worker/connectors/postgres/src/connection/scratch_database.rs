@@ -12,16 +12,16 @@ use super::quote::{ident, quote_literal};
 use super::session::{PgEndpoint, PgPurpose, PgSession};
 
 /// A session that is closed after use, so that no job inherits its settings.
-pub struct PgScratch(PgSession);
+pub(crate) struct PgScratch(PgSession);
 
 impl PgScratch {
-    pub async fn open_server(host: &PgEndpoint) -> Result<PgScratch> {
+    pub(crate) async fn open_server(host: &PgEndpoint) -> Result<PgScratch> {
         Ok(PgScratch(
             host.open_new(Role::Target, PgPurpose::Ddl).await?,
         ))
     }
 
-    pub async fn open_client(host: &PgEndpoint) -> Result<PgScratch> {
+    pub(crate) async fn open_client(host: &PgEndpoint) -> Result<PgScratch> {
         scratch_job(&host.database)?;
         let mut client = PgScratch::open_server(host).await?;
         let schema = ident(&host.schema);

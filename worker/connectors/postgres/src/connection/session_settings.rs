@@ -8,7 +8,7 @@ use super::copy_format::column_codec::VALUE_FORMAT_SETTINGS;
 
 /// The purpose of a session, which determines its settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PgPurpose {
+pub(crate) enum PgPurpose {
     /// Read-only access to rows, catalogs and WAL positions.
     Read,
     /// Loading rows, updating the fence and ledger, and ending prepared transactions.
@@ -21,7 +21,7 @@ pub enum PgPurpose {
 /// planner parses that function's body even to read the table, and the body may use unqualified
 /// names. The statement takes milliseconds to plan, so driver sessions run it only if
 /// [`HAS_SQL_FUNCTIONS`] is true.
-pub const RESTORE_SEARCH_PATH: &str = "SELECT pg_catalog.set_config('search_path', 'pg_catalog, ' || reset_val, \
+pub(crate) const RESTORE_SEARCH_PATH: &str = "SELECT pg_catalog.set_config('search_path', 'pg_catalog, ' || reset_val, \
     false) FROM pg_catalog.pg_settings WHERE name = 'search_path' AND reset_val <> '' AND EXISTS \
     (SELECT FROM pg_catalog.pg_depend d JOIN pg_catalog.pg_proc p ON p.oid = d.refobjid AND \
     p.prolang = 14 JOIN pg_catalog.pg_index i \
@@ -30,17 +30,17 @@ pub const RESTORE_SEARCH_PATH: &str = "SELECT pg_catalog.set_config('search_path
 
 /// SQL expression that tests for user-defined functions in the SQL language, whose OID is always
 /// 14.
-pub const HAS_SQL_FUNCTIONS: &str = "EXISTS (SELECT FROM pg_catalog.pg_proc WHERE prolang = 14 AND oid >= \
+pub(crate) const HAS_SQL_FUNCTIONS: &str = "EXISTS (SELECT FROM pg_catalog.pg_proc WHERE prolang = 14 AND oid >= \
     16384 AND proconfig IS NULL)::text";
 
 /// SQL expression that tests whether a Sterna cutover has made the database read-only. It also holds
 /// while the block is being removed, because a session keeps the default with which it started.
-pub const IS_CUTOVER_READ_ONLY: &str = "EXISTS (SELECT FROM pg_catalog.pg_proc WHERE \
+pub(crate) const IS_CUTOVER_READ_ONLY: &str = "EXISTS (SELECT FROM pg_catalog.pg_proc WHERE \
     proname LIKE 'sterna!_gate!_%' ESCAPE '!' AND prosrc ~ '^-- (read-only|writable)')";
 
 /// Returns the statement that makes the session writable if a Sterna cutover made the database
 /// read-only. A read-only default set by an administrator is respected.
-pub fn bypass_cutover_read_only() -> String {
+pub(crate) fn bypass_cutover_read_only() -> String {
     format!(
         "SELECT pg_catalog.set_config('default_transaction_read_only', 'off', false) WHERE \
          current_setting('default_transaction_read_only') = 'on' AND {IS_CUTOVER_READ_ONLY}"
@@ -48,7 +48,7 @@ pub fn bypass_cutover_read_only() -> String {
 }
 
 /// Returns the statements that fix every setting that could change the meaning of a statement.
-pub fn session_settings(purpose: PgPurpose, role: Role) -> String {
+pub(crate) fn session_settings(purpose: PgPurpose, role: Role) -> String {
     let (lock_wait_ms, read_only) = match (purpose, role) {
         (PgPurpose::Read, _) => (limits::STATEMENT_DEADLINE_MS, "on"),
         // Sterna must be able to remove its objects from a source that was made permanently
@@ -81,7 +81,7 @@ pub fn session_settings(purpose: PgPurpose, role: Role) -> String {
 
 /// The settings that depend on the server's version, encoding and configuration. SQL_ASCII text is
 /// transferred without conversion, and an acknowledged commit must survive a crash.
-pub const SERVER_SPECIFIC_SETTINGS: &str = "SELECT count(set_config(name, value, false)) FROM (VALUES \
+pub(crate) const SERVER_SPECIFIC_SETTINGS: &str = "SELECT count(set_config(name, value, false)) FROM (VALUES \
     ('idle_session_timeout', '0', current_setting('idle_session_timeout', true) IS NOT NULL), \
     ('jit', 'off', current_setting('jit', true) IS NOT NULL), \
      ('transaction_timeout', '0', current_setting('transaction_timeout', true) IS NOT NULL), \
@@ -91,4 +91,4 @@ pub const SERVER_SPECIFIC_SETTINGS: &str = "SELECT count(set_config(name, value,
 
 /// The parts of DISCARD ALL that undo a previous user's changes. Unlike DISCARD ALL, they can be
 /// sent together with other statements.
-pub const RESET_SESSION: &str = "CLOSE ALL; SET SESSION AUTHORIZATION DEFAULT; DEALLOCATE ALL; DISCARD TEMP; DISCARD SEQUENCES; RESET ALL";
+pub(crate) const RESET_SESSION: &str = "CLOSE ALL; SET SESSION AUTHORIZATION DEFAULT; DEALLOCATE ALL; DISCARD TEMP; DISCARD SEQUENCES; RESET ALL";

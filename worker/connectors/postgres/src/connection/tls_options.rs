@@ -6,7 +6,7 @@ use connector_base::shared::tls::{ClientCertificate, TlsConfig, TlsVerification,
 
 /// The requirement level of a security feature: TLS or channel binding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SecurityPolicy {
+pub(crate) enum SecurityPolicy {
     Disable,
     Prefer,
     Require,
@@ -14,7 +14,7 @@ pub enum SecurityPolicy {
 
 /// The TLS parameters as given in the URL.
 #[derive(Default)]
-pub struct TlsOptions {
+pub(super) struct TlsOptions {
     pub mode: Option<String>,
     pub channel_binding: Option<String>,
     pub root_certificate: Option<PathBuf>,
@@ -24,7 +24,7 @@ pub struct TlsOptions {
 
 /// The validated TLS and channel binding settings of an endpoint.
 #[derive(Clone, Debug)]
-pub struct PgTlsSettings {
+pub(crate) struct PgTlsSettings {
     pub encryption: SecurityPolicy,
     pub channel_binding: SecurityPolicy,
     pub config: TlsConfig,
@@ -34,7 +34,7 @@ impl TlsOptions {
     /// Validates the TLS parameters and applies defaults. Certificate files that the URL does not
     /// name are taken from the worker's environment variables. The error describes the invalid
     /// parameter.
-    pub fn resolve(self) -> Result<PgTlsSettings, String> {
+    pub(super) fn resolve(self) -> Result<PgTlsSettings, String> {
         let variable = |name| {
             std::env::var_os(name)
                 .filter(|value| !value.is_empty())

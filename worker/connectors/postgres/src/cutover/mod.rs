@@ -72,7 +72,7 @@ const IS_WRITE_LOCK: &str = "l.locktype = 'relation' AND l.granted AND l.mode IN
 
 /// Sets REPLICA IDENTITY FULL on the tables that have no primary key. Implements
 /// `CdcSource::identify`.
-pub async fn set_full_identity(host: &PgEndpoint, tables: &[TableSchema]) -> Result<()> {
+pub(crate) async fn set_full_identity(host: &PgEndpoint, tables: &[TableSchema]) -> Result<()> {
     let mut session = host.open_new(Role::Source, PgPurpose::Ddl).await?;
     for table in tables
         .iter()

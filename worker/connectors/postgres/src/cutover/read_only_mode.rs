@@ -59,7 +59,7 @@ pub(super) async fn is_in_state(
 
 /// Makes the database read-only and terminates older sessions. Afterwards, a session can write only
 /// by overriding the setting.
-pub async fn enable_read_only(
+pub(crate) async fn enable_read_only(
     session: &mut PgSession,
     host: &PgEndpoint,
     work: &WriteBlockRequest,
@@ -101,7 +101,7 @@ async fn claim(session: &mut PgSession, function: &str, work: &WriteBlockRequest
 }
 
 /// Makes the database writable again. Returns `false` if this job did not make it read-only.
-pub async fn disable_read_only(
+pub(crate) async fn disable_read_only(
     session: &mut PgSession,
     host: &PgEndpoint,
     work: &WriteBlockRequest,
@@ -157,7 +157,7 @@ async fn terminate_sessions(session: &mut PgSession, work: &WriteBlockRequest) -
 
 /// Checks the privileges that read-only mode needs, and that no role or database already sets
 /// `default_transaction_read_only`.
-pub async fn check_read_only_mode(
+pub(crate) async fn check_read_only_mode(
     session: &mut PgSession,
     host: &PgEndpoint,
     work: &WriteBlockRequest,

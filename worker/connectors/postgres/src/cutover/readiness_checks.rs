@@ -28,7 +28,7 @@ use crate::load::metadata_tables;
 const LONG_TRANSACTION_SECONDS: u32 = 10;
 
 /// Runs the cutover readiness checks for one side. Implements `WriteBlocker::findings`.
-pub async fn run_cutover_checks(
+pub(crate) async fn run_cutover_checks(
     host: &PgEndpoint,
     work: &WriteBlockRequest,
     scope: &BlockScope,
@@ -408,7 +408,7 @@ impl PgCutoverChecker<'_> {
 }
 
 /// Describes the sessions and prepared transactions that have the given virtual transaction IDs.
-pub async fn describe_writers(
+pub(crate) async fn describe_writers(
     session: &mut PgSession,
     writers: &BTreeSet<String>,
 ) -> Result<Vec<String>> {

@@ -61,7 +61,7 @@ async fn list_sequences(
 }
 
 /// Returns the next value of each of the job's sequences. Implements `WriteBlocker::numbers`.
-pub async fn read_next_values(
+pub(crate) async fn read_next_values(
     host: &PgEndpoint,
     work: &WriteBlockRequest,
 ) -> Result<Vec<SequenceValue>> {
@@ -90,7 +90,7 @@ pub async fn read_next_values(
 }
 
 /// Describes the sequences of the tables' columns. Implements `WriteBlocker::key_generators`.
-pub async fn read_key_generators(
+pub(crate) async fn read_key_generators(
     host: &PgEndpoint,
     work: &WriteBlockRequest,
 ) -> Result<Vec<KeyGenerator>> {
@@ -142,7 +142,7 @@ fn to_counter_value(sequence: &JobSequence, next: i64) -> SequenceValue {
 
 /// The origin of the values passed to [`advance_to_values`].
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum ValueOrigin {
+pub(super) enum ValueOrigin {
     /// The same sequences on another PostgreSQL server. Their values are used regardless of the
     /// table contents.
     Sequences,
@@ -154,7 +154,7 @@ pub enum ValueOrigin {
 
 /// Advances the job's sequences to the given values. Implements `WriteBlocker::raise` and
 /// `WriteBlocker::continue_counters`.
-pub async fn advance_to_values(
+pub(crate) async fn advance_to_values(
     host: &PgEndpoint,
     work: &WriteBlockRequest,
     scope: &BlockScope,

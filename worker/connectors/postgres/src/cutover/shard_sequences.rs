@@ -31,7 +31,7 @@ struct SequenceRow {
 }
 
 /// Implements `WriteBlocker::shard_sequences`.
-pub async fn list(
+pub(super) async fn list(
     host: &PgEndpoint,
     role: Role,
     tables: &[TableSchema],
@@ -84,7 +84,7 @@ pub async fn list(
 }
 
 /// Implements `WriteBlocker::interleave_sequences`.
-pub async fn interleave(
+pub(super) async fn interleave(
     host: &PgEndpoint,
     work: &WriteBlockRequest,
     changes: &[SeriesChange],
@@ -104,7 +104,7 @@ pub async fn interleave(
 }
 
 /// Implements `WriteBlocker::interleave_script`. `ALTER SEQUENCE` blocks `nextval` until the commit.
-pub fn script(change: &SeriesChange) -> String {
+pub(super) fn script(change: &SeriesChange) -> String {
     let (name, next) = (
         &change.sequence.sql_name,
         change.successor_sql("last_value"),

@@ -77,7 +77,7 @@ fn written_rows_sql(scope: &str, table: &str) -> String {
 /// Returns an SQL expression for the rows that the open transaction has written to `tables` (each a
 /// name and whether it is partitioned). The expression also forces a statistics flush when the
 /// transaction ends, so that the next transaction does not count the same rows.
-pub fn transaction_writes_sql<'a>(
+pub(crate) fn transaction_writes_sql<'a>(
     session: &PgSession,
     tables: impl Iterator<Item = (&'a str, bool)>,
 ) -> String {
@@ -153,7 +153,7 @@ async fn own_write_count(
 /// Returns a new serialized baseline, or `None` if the stored one is still valid or monitoring is
 /// unavailable. A reload changes table OIDs and therefore needs a new baseline. Implements
 /// `WriteBlocker::watch`.
-pub async fn take_baseline(
+pub(crate) async fn take_baseline(
     host: &PgEndpoint,
     work: &WriteBaselineRequest,
     baseline: Option<&str>,
@@ -188,7 +188,7 @@ pub async fn take_baseline(
 
 /// Reports whether other sessions have written to the job's tables since the baseline. Implements
 /// `WriteBlocker::others`.
-pub async fn detect_external_writes(
+pub(crate) async fn detect_external_writes(
     host: &PgEndpoint,
     work: &WriteBlockRequest,
 ) -> Result<ExternalWrites> {

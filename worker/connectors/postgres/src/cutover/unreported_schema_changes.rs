@@ -19,7 +19,7 @@ struct ChildRow {
 
 /// Returns the partitions and child tables of the job's tables that are not part of the job.
 /// Implements `WriteBlocker::unlisted_children`.
-pub async fn find_unlisted_children(
+pub(crate) async fn find_unlisted_children(
     host: &PgEndpoint,
     work: &WriteBlockRequest,
 ) -> Result<Vec<ChildTable>> {
@@ -49,7 +49,7 @@ pub async fn find_unlisted_children(
 
 /// Returns the column names of all user tables. Table partitions are omitted, because they have
 /// their parent's columns and their rows appear in the WAL. Implements `WriteBlocker::columns`.
-pub async fn read_column_names(
+pub(crate) async fn read_column_names(
     session: &mut PgSession,
     host: &PgEndpoint,
 ) -> Result<Vec<(TableRef, String)>> {

@@ -6,7 +6,7 @@ use common::sql::lexer::Syntax;
 
 /// Returns the ALTER TYPE statements that turn the enum defined by `before` into the one defined by
 /// `now`. Returns `None` unless the difference consists only of unambiguous additions and renames.
-pub fn alter_enum_statements(before: &str, now: &str) -> Option<Vec<String>> {
+pub(crate) fn alter_enum_statements(before: &str, now: &str) -> Option<Vec<String>> {
     let ((name, old), (same, new)) = (parse_enum_ddl(before)?, parse_enum_ddl(now)?);
     if name != same || new.len() < old.len() || old.is_empty() {
         return None;

@@ -10,23 +10,23 @@ use connector_base::api::table_alteration::SchemaAlteration;
 use crate::connection::session::PgSession;
 
 /// Needs no privilege if the extension exists.
-pub const CREATE: &str = "CREATE EXTENSION IF NOT EXISTS citext";
+pub(crate) const CREATE: &str = "CREATE EXTENSION IF NOT EXISTS citext";
 
 /// Makes the type and its operators visible. Without the operators, the server compares the values
 /// as `text`.
-pub const EXTEND_SEARCH_PATH: &str = "SELECT set_config('search_path', current_setting('search_path') || ', ' || \
+pub(crate) const EXTEND_SEARCH_PATH: &str = "SELECT set_config('search_path', current_setting('search_path') || ', ' || \
     extnamespace::regnamespace, false) FROM pg_extension WHERE extname = 'citext' AND \
     to_regtype('citext') IS NULL";
 
 /// Returns whether only the target table uses the type.
-pub fn is_needed(table: &TablePlan) -> bool {
+pub(crate) fn is_needed(table: &TablePlan) -> bool {
     let dialect = Engine::Postgres.dialect();
     let has_type = |table: &TableSchema| table.columns.iter().any(|it| dialect.folds_case(it));
     has_type(&table.target) && !has_type(&table.source)
 }
 
 /// Returns the statements that must precede the table's CREATE TABLE, if any.
-pub fn preamble(table: &TablePlan) -> String {
+pub(crate) fn preamble(table: &TablePlan) -> String {
     if is_needed(table) {
         format!("{CREATE};\n{EXTEND_SEARCH_PATH};\n")
     } else {
@@ -35,7 +35,7 @@ pub fn preamble(table: &TablePlan) -> String {
 }
 
 /// Makes the type visible to an alteration that uses it. Returns [`CREATE`] if it may be missing.
-pub async fn prepare_alteration(
+pub(crate) async fn prepare_alteration(
     session: &mut PgSession,
     alteration: &SchemaAlteration,
 ) -> Result<Option<String>> {

@@ -9,13 +9,13 @@ use common::sql::lexer::Syntax;
 
 use crate::connection::quote::{ident, qualified, quote_literal};
 
-pub const SYNTAX: Syntax = Syntax {
+pub(crate) const SYNTAX: Syntax = Syntax {
     escape_strings: true,
     ..Syntax::STANDARD
 };
 
 /// The sequence of an identity or serial column.
-pub struct OwnedSequence {
+pub(crate) struct OwnedSequence {
     /// The name as written in SQL.
     pub name: String,
     /// `ALWAYS` or `BY DEFAULT` for an identity column.
@@ -25,16 +25,16 @@ pub struct OwnedSequence {
 }
 
 impl OwnedSequence {
-    pub fn unqualified_name(&self) -> String {
+    pub(crate) fn unqualified_name(&self) -> String {
         unqualified(&self.name)
     }
 
     /// Returns whether the sequence stands for another engine's counter, which has no options.
-    pub fn is_other_engine(&self) -> bool {
+    pub(crate) fn is_other_engine(&self) -> bool {
         self.identity.is_some() && self.options.is_empty()
     }
 
-    pub fn identity_clause(&self) -> Option<String> {
+    pub(crate) fn identity_clause(&self) -> Option<String> {
         let clause = format!("GENERATED {} AS IDENTITY", self.identity?);
         Some(match self.options.as_str() {
             "" => clause,
@@ -49,7 +49,7 @@ fn unqualified(name: &str) -> String {
 }
 
 /// Returns the `nextval` call of a serial column.
-pub fn serial_default(column: &Column) -> Option<&str> {
+pub(crate) fn serial_default(column: &Column) -> Option<&str> {
     match &column.default {
         Some(ColumnDefault::Expression(call)) if column.auto_increment => {
             Some(call.as_str()).filter(|call| call.starts_with("nextval('"))
@@ -59,7 +59,7 @@ pub fn serial_default(column: &Column) -> Option<&str> {
 }
 
 /// Returns the sequence of a target column, if the column has one.
-pub fn planned_sequence(plan: &TablePlan, column: &Column) -> Option<OwnedSequence> {
+pub(crate) fn planned_sequence(plan: &TablePlan, column: &Column) -> Option<OwnedSequence> {
     if !column.auto_increment {
         return None;
     }
@@ -168,7 +168,7 @@ fn integer_max(column: &Column) -> Option<i128> {
 
 /// Returns the statements that make the serial columns of `table`, an SQL name, own their sequences,
 /// after the `first` actions on each sequence. They skip a staging table, whose schema lacks them.
-pub fn ownership_statements(plan: &TablePlan, table: &str, first: &[&str]) -> Vec<String> {
+pub(crate) fn ownership_statements(plan: &TablePlan, table: &str, first: &[&str]) -> Vec<String> {
     let mut statements = Vec::new();
     for column in &plan.target.columns {
         let Some(serial) = planned_sequence(plan, column).filter(|it| it.identity.is_none()) else {

@@ -38,10 +38,10 @@ enum CreateItem<'a> {
 }
 
 /// The DDL of the objects that exist on the target, keyed by kind and name.
-pub type ExistingObjects = BTreeMap<(String, String), Vec<String>>;
+pub(crate) type ExistingObjects = BTreeMap<(String, String), Vec<String>>;
 
 /// Creates `tables` and the objects on which the job's tables depend.
-pub async fn create_tables_and_dependencies<'a>(
+pub(crate) async fn create_tables_and_dependencies<'a>(
     ddl: &mut DdlSession,
     work: &'a DdlRequest,
     tables: Vec<&'a TablePlan>,
@@ -148,7 +148,7 @@ async fn sync_enum_values(
 
 /// Fails if a planned object conflicts with an existing one or needs a missing role, so that the
 /// problem is found before the target is modified. Returns the existing objects.
-pub async fn ensure_no_conflicts(
+pub(crate) async fn ensure_no_conflicts(
     session: &mut PgSession,
     spec: &JobSpec,
     objects: &[SchemaObject],
@@ -239,7 +239,10 @@ fn policy_roles(policy: &SchemaObject) -> Vec<&str> {
 
 /// Creates the post-data objects, and any earlier objects that were postponed because they depend
 /// on them.
-pub async fn create_post_data_objects(ddl: &mut DdlSession, work: &DdlRequest) -> Result<()> {
+pub(crate) async fn create_post_data_objects(
+    ddl: &mut DdlSession,
+    work: &DdlRequest,
+) -> Result<()> {
     let mut existing = read_existing_objects(&mut ddl.session, &work.objects).await?;
     sync_enum_values(ddl, work, &mut existing, true).await?;
     let late =
@@ -278,7 +281,10 @@ pub async fn create_post_data_objects(ddl: &mut DdlSession, work: &DdlRequest) -
 
 /// Creates objects that an index may depend on, such as extensions, and that were added to the
 /// source after the tables were created. Returns `false` if there are none.
-pub async fn create_index_dependencies(ddl: &mut DdlSession, work: &DdlRequest) -> Result<bool> {
+pub(crate) async fn create_index_dependencies(
+    ddl: &mut DdlSession,
+    work: &DdlRequest,
+) -> Result<bool> {
     const INDEX_DEPENDENCY_KINDS: [&str; 13] = [
         "access method",
         "operator family",
@@ -323,11 +329,11 @@ fn can_be_postponed(object: &SchemaObject) -> bool {
     ) || object.is_administrative()
 }
 
-pub fn object_key(object: &SchemaObject) -> (String, String) {
+pub(crate) fn object_key(object: &SchemaObject) -> (String, String) {
     (object.kind.clone(), object.name.clone())
 }
 
-pub async fn read_existing_objects(
+pub(crate) async fn read_existing_objects(
     session: &mut PgSession,
     planned: &[SchemaObject],
 ) -> Result<ExistingObjects> {
@@ -438,7 +444,7 @@ fn target_object_state(
 
 /// Returns whether two statement lists define the same object, ignoring formatting differences
 /// between server versions.
-pub fn is_same_definition(one: &[String], two: &[String]) -> bool {
+pub(crate) fn is_same_definition(one: &[String], two: &[String]) -> bool {
     let dialect = Engine::Postgres.dialect();
     one == two || dialect.is_respelled(&one.join(";"), &two.join(";"))
 }
@@ -615,7 +621,7 @@ async fn drop_object(at: &mut DdlSession, object: &SchemaObject) -> Result<()> {
 }
 
 /// Runs DDL, reporting a missing dependency as a retryable outcome instead of an error.
-pub async fn try_create(
+pub(crate) async fn try_create(
     at: &mut DdlSession,
     sql: String,
     created: Created<'_>,
@@ -630,7 +636,7 @@ pub async fn try_create(
 }
 
 /// Returns whether a SQLSTATE indicates that a dependency is missing or not ready yet.
-pub fn is_missing_dependency(sqlstate: &str) -> bool {
+pub(crate) fn is_missing_dependency(sqlstate: &str) -> bool {
     matches!(
         sqlstate,
         // Undefined schema, table, object, function or column; an unpopulated materialized view; a

@@ -47,7 +47,7 @@ struct CascadedObject {
 }
 
 /// Drops the job's tables and objects. Drops nothing if an object outside the job depends on them.
-pub async fn drop_for_recreate(ddl: &mut DdlSession, work: &DdlRequest) -> Result<()> {
+pub(crate) async fn drop_for_recreate(ddl: &mut DdlSession, work: &DdlRequest) -> Result<()> {
     let tables = work.tables.iter().map(|plan| &plan.target);
     let oids = sql_builder::oid_array(tables, &ddl.schema);
     let to_drop = objects_to_drop(&mut ddl.session, &work.spec, &oids, &work.objects).await?;
@@ -87,7 +87,7 @@ pub async fn drop_for_recreate(ddl: &mut DdlSession, work: &DdlRequest) -> Resul
 /// # Errors
 ///
 /// Fails with [`Code::TargetNotEmpty`] if an object outside the job would also be dropped.
-pub async fn objects_to_drop(
+pub(crate) async fn objects_to_drop(
     session: &mut PgSession,
     spec: &JobSpec,
     tables: &str,

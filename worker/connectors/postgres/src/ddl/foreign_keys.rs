@@ -28,7 +28,7 @@ const AWAITS_VALIDATION: &str = "[Sterna validates this key at completion]";
 /// Returns an SQL expression for the statement that recreates the `pg_constraint` row `k` of the
 /// `pg_class` row `c` with its comment. Only a partitioned table is scanned, because it has no NOT VALID
 /// keys before PostgreSQL 18. `is_planned` is an SQL condition.
-pub fn recreate_key_sql(is_planned: &str) -> String {
+pub(crate) fn recreate_key_sql(is_planned: &str) -> String {
     format!(
         "format('ALTER TABLE %1$s ADD CONSTRAINT %2$I %3$s%4$s; COMMENT ON CONSTRAINT %2$I ON %1$s IS %5$L', \
          c.oid::regclass, k.conname, pg_get_constraintdef(k.oid), CASE WHEN k.convalidated AND c.relkind = 'r' \
@@ -63,12 +63,12 @@ enum KeyState {
 /// Adds the tables' missing foreign keys. Each is added as NOT VALID and then validated, so that
 /// other tasks can use the referenced table meanwhile; a single step would lock both tables for the
 /// whole scan.
-pub async fn create_foreign_keys(ddl: &mut DdlSession, tables: &[TablePlan]) -> Result<()> {
+pub(crate) async fn create_foreign_keys(ddl: &mut DdlSession, tables: &[TablePlan]) -> Result<()> {
     add_keys(ddl, tables, true).await
 }
 
 /// Implements `TargetConnector::alter_foreign_keys`.
-pub async fn alter_foreign_keys(
+pub(crate) async fn alter_foreign_keys(
     host: &PgEndpoint,
     work: &DdlRequest,
     operation: KeyOperation,
@@ -142,7 +142,7 @@ async fn validate_keys(host: &PgEndpoint, tables: &[TablePlan]) -> Result<()> {
 }
 
 /// Implements `TargetConnector::fires_triggers`.
-pub async fn fires_triggers(host: &PgEndpoint) -> Result<bool> {
+pub(crate) async fn fires_triggers(host: &PgEndpoint) -> Result<bool> {
     let mut session = host.open(Role::Target, PgPurpose::Read).await?;
     match session
         .run("SET session_replication_role = replica; RESET session_replication_role")
@@ -155,7 +155,7 @@ pub async fn fires_triggers(host: &PgEndpoint) -> Result<bool> {
 }
 
 /// Implements `TargetConnector::parent_tables`.
-pub async fn parent_tables(
+pub(crate) async fn parent_tables(
     host: &PgEndpoint,
     names: &[TableRef],
     existing: &[TableSchema],
@@ -292,7 +292,7 @@ fn skips_validation(sql: &str) -> bool {
 
 /// Describes each planned foreign key that could not be created or validated. Implements
 /// `TargetConnector::broken_keys_by_table`.
-pub async fn describe_broken_keys(
+pub(crate) async fn describe_broken_keys(
     host: &PgEndpoint,
     tables: &[TablePlan],
 ) -> Result<Vec<Vec<String>>> {

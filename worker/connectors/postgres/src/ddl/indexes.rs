@@ -16,7 +16,7 @@ use crate::connection::version::Feature;
 use crate::error::PgError;
 
 /// Creates the primary keys that the tables lack.
-pub async fn create_primary_keys(
+pub(crate) async fn create_primary_keys(
     ddl: &mut DdlSession,
     tables: &[TablePlan],
     is_sync: bool,
@@ -45,7 +45,7 @@ pub async fn create_primary_keys(
 }
 
 /// Creates the indexes that the tables lack.
-pub async fn create_indexes(ddl: &mut DdlSession, tables: &[TablePlan]) -> Result<()> {
+pub(crate) async fn create_indexes(ddl: &mut DdlSession, tables: &[TablePlan]) -> Result<()> {
     let names = sql_builder::qualified_table_names(tables, &ddl.schema);
     let query = "SELECT c.relname FROM pg_catalog.pg_index i JOIN pg_catalog.pg_class c ON c.oid = \
                  i.indexrelid WHERE i.indrelid = t.oid";
@@ -80,7 +80,7 @@ pub async fn create_indexes(ddl: &mut DdlSession, tables: &[TablePlan]) -> Resul
 /// Attaches the unattached indexes of the table partitions among `tables` to their parent indexes,
 /// where both exist. The tasks of a partition and of its parent both call this after creating their
 /// own indexes, so the later one finds both.
-pub async fn attach_indexes(ddl: &mut DdlSession, tables: &[TablePlan]) -> Result<()> {
+pub(crate) async fn attach_indexes(ddl: &mut DdlSession, tables: &[TablePlan]) -> Result<()> {
     let mut by_index = BTreeMap::new();
     for table in tables {
         for index in sql_builder::index_statements(table, ddl.same_engine, &ddl.schema) {
@@ -119,7 +119,7 @@ fn attached_index_names(attach: &str) -> Option<(String, String)> {
 
 /// Gathers planner statistics. The server uses one transaction per table, and skips the tables that
 /// the role does not own.
-pub async fn analyze(ddl: &mut DdlSession, tables: &[TablePlan]) -> Result<()> {
+pub(crate) async fn analyze(ddl: &mut DdlSession, tables: &[TablePlan]) -> Result<()> {
     let names = sql_builder::qualified_table_names(tables, &ddl.schema);
     let separator = if ddl.session.server.has(Feature::AnalyzeList) {
         ", "

@@ -22,7 +22,7 @@ use crate::connection::session::{PgEndpoint, PgSession};
 use crate::error::PgError;
 
 /// The settings that decide the privileges of the objects that a session creates.
-pub struct InitialPrivileges {
+pub(crate) struct InitialPrivileges {
     pub limits: AccessLimits,
     trusted_roles: Vec<String>,
     /// Whether an untrusted role has default privileges. `None` until first used.
@@ -30,7 +30,7 @@ pub struct InitialPrivileges {
 }
 
 impl InitialPrivileges {
-    pub fn new(host: &PgEndpoint) -> InitialPrivileges {
+    pub(crate) fn new(host: &PgEndpoint) -> InitialPrivileges {
         InitialPrivileges {
             limits: AccessLimits::default(),
             trusted_roles: host.trusted_roles.clone(),
@@ -41,7 +41,7 @@ impl InitialPrivileges {
 
 /// Something that a script creates. Names are quoted for SQL.
 #[derive(Clone, Copy)]
-pub enum Created<'a> {
+pub(crate) enum Created<'a> {
     Table(&'a TablePlan),
     Object(&'a SchemaObject),
     Schema(&'a str),
@@ -212,10 +212,10 @@ fn is_usual_for_extension(role: &str, privilege: &str) -> bool {
 
 /// The owners and privileges of objects that are dropped and created again in one transaction.
 #[derive(Default)]
-pub struct SavedPrivileges(Option<(String, BTreeMap<String, ObjectAccess>)>);
+pub(crate) struct SavedPrivileges(Option<(String, BTreeMap<String, ObjectAccess>)>);
 
 impl DdlSession {
-    pub async fn save_privileges(
+    pub(crate) async fn save_privileges(
         &mut self,
         objects: &[Created<'_>],
     ) -> Result<SavedPrivileges, PgError> {
@@ -226,7 +226,10 @@ impl DdlSession {
         Ok(SavedPrivileges(Some((query, privileges))))
     }
 
-    pub async fn restore_privileges(&mut self, saved: &SavedPrivileges) -> Result<(), PgError> {
+    pub(crate) async fn restore_privileges(
+        &mut self,
+        saved: &SavedPrivileges,
+    ) -> Result<(), PgError> {
         let Some((query, privileges)) = &saved.0 else {
             return Ok(());
         };
@@ -244,7 +247,7 @@ impl DdlSession {
 
     /// Runs `script` and sets the privileges of what it creates, in one transaction. The tables
     /// among `created` must not exist yet.
-    pub async fn create_restricted(
+    pub(crate) async fn create_restricted(
         &mut self,
         mut script: String,
         created: &[Created<'_>],

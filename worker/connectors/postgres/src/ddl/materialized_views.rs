@@ -87,7 +87,7 @@ async fn find_views(host: &PgEndpoint, request: &ViewRefresh) -> Result<Vec<Mate
 }
 
 /// Implements `Connector::refresh_views`.
-pub async fn refresh(host: &PgEndpoint, request: &ViewRefresh) -> Result<Vec<Item>> {
+pub(crate) async fn refresh(host: &PgEndpoint, request: &ViewRefresh) -> Result<Vec<Item>> {
     let (views, mut outdated) = (find_views(host, request).await?, Vec::<Item>::new());
     if views.is_empty() {
         return Ok(outdated);

@@ -63,7 +63,7 @@ use crate::load::metadata_tables;
 const DDL_SETTINGS: &str = "SET check_function_bodies = off; SET client_min_messages = error";
 
 /// Opens the session of a DDL task and registers it in the fence.
-pub async fn open_session(host: &PgEndpoint, work: &DdlRequest) -> Result<DdlSession> {
+pub(crate) async fn open_session(host: &PgEndpoint, work: &DdlRequest) -> Result<DdlSession> {
     let mut session = host.open_for_job(&work.job, PgPurpose::Ddl).await?;
     register_in_fence(&mut session, host, work).await?;
     let same_engine = work.spec.source.engine() == Some(Engine::Postgres);
@@ -121,7 +121,7 @@ fn cancel_autovacuum_sql(session: &PgSession, work: &DdlRequest) -> String {
 }
 
 /// Runs one DDL task on the target. Implements `TargetConnector::define`.
-pub async fn run_ddl_task(
+pub(crate) async fn run_ddl_task(
     host: &PgEndpoint,
     mut work: DdlRequest,
     access: AccessLimits,
@@ -181,7 +181,7 @@ pub async fn run_ddl_task(
 }
 
 /// A target session for running DDL under a task's lease.
-pub struct DdlSession {
+pub(crate) struct DdlSession {
     pub session: PgSession,
     pub lease: LeaseCheck,
     /// The schema for tables whose plan does not name one.
@@ -193,7 +193,7 @@ pub struct DdlSession {
 
 impl DdlSession {
     /// Runs a DDL statement after confirming that this worker still holds the task's lease.
-    pub async fn execute(&mut self, sql: &str) -> std::result::Result<(), PgError> {
+    pub(crate) async fn execute(&mut self, sql: &str) -> std::result::Result<(), PgError> {
         self.run_under_lease(&with_extension_operators(sql)).await
     }
 
@@ -210,7 +210,7 @@ impl DdlSession {
     /// Runs statements with few round trips, up to the first error. Each has its own transaction,
     /// so that locks do not accumulate. The lease is checked before each round trip; within one, a
     /// new owner terminates the session.
-    pub async fn execute_each(
+    pub(crate) async fn execute_each(
         &mut self,
         statements: &[String],
     ) -> std::result::Result<(), PgError> {
@@ -345,7 +345,7 @@ async fn drop_removed_table(
 }
 
 /// Creates a table, or verifies that the existing table matches the plan.
-pub async fn create_table(
+pub(crate) async fn create_table(
     at: &mut DdlSession,
     plan: &TablePlan,
     mode: TargetMode,
@@ -430,7 +430,7 @@ async fn truncate_existing<'a>(
 
 /// Whether a schema object was created or must be retried once its dependency exists.
 #[derive(Debug)]
-pub enum CreateOutcome {
+pub(crate) enum CreateOutcome {
     Done,
     /// A dependency does not exist yet, so the attempt should be repeated later.
     MissingDependency(Error),
@@ -501,7 +501,7 @@ fn is_in_primary_key(table: &TableSchema, column: &common::schema::Column) -> bo
 }
 
 /// Normalizes a type name to the form that `format_type` returns.
-pub fn normalize_type_name(native_type: &str) -> String {
+pub(crate) fn normalize_type_name(native_type: &str) -> String {
     // The qualification depends on the session's `search_path`.
     if native_type.ends_with(".citext") {
         return "citext".to_owned();
@@ -534,7 +534,7 @@ pub fn normalize_type_name(native_type: &str) -> String {
     }
 }
 
-pub async fn query_first_column(session: &mut PgSession, sql: &str) -> Result<Vec<String>> {
+pub(crate) async fn query_first_column(session: &mut PgSession, sql: &str) -> Result<Vec<String>> {
     let rows = session.rows(sql).await?;
     let first = rows.into_iter().filter_map(|row| row.into_iter().next()?);
     Ok(first.collect())
@@ -543,7 +543,7 @@ pub async fn query_first_column(session: &mut PgSession, sql: &str) -> Result<Ve
 /// Registers a DDL task's session in the fence, and terminates the sessions of older epochs. A
 /// create task first creates the fence and ledger tables if necessary. Any other task fails if
 /// those tables or the job's fence rows are missing, which means that the job has ended.
-pub async fn register_in_fence(
+pub(crate) async fn register_in_fence(
     session: &mut PgSession,
     host: &PgEndpoint,
     work: &DdlRequest,

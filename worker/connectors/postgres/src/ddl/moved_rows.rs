@@ -12,7 +12,7 @@ use crate::error::{PgError, UNIQUE_VIOLATION};
 /// Runs `add_key`, the statement that adds the table's primary key. If moved rows violate the key,
 /// keeps one copy of each and runs the statement again. In a table sync, which may find a dump that
 /// was loaded twice, it removes identical rows from any table.
-pub async fn add_key_removing_copies(
+pub(crate) async fn add_key_removing_copies(
     ddl: &mut DdlSession,
     plan: &TablePlan,
     add_key: &str,

@@ -14,7 +14,7 @@ use crate::connection::quote::{ident, qualified};
 
 /// Name of the CHECK constraint that enforces the partition bounds on a staging table until it is
 /// attached.
-pub const BOUNDS_CONSTRAINT: &str = "sterna_bounds";
+pub(crate) const BOUNDS_CONSTRAINT: &str = "sterna_bounds";
 
 /// Statement prefixes that are followed by a table name.
 const TABLE_PREFIXES: [&str; 6] = [
@@ -31,7 +31,7 @@ const IDENTITY_SEQUENCE_CLAUSE: &str = " AS IDENTITY (SEQUENCE NAME ";
 const ALTER_SEQUENCE: &str = "ALTER SEQUENCE ";
 
 /// Rewrites `tables` so that they are created in the reload's staging schemas.
-pub fn plan_staging_tables(tables: &mut [TablePlan], reload: &ReloadSpec) {
+pub(crate) fn plan_staging_tables(tables: &mut [TablePlan], reload: &ReloadSpec) {
     let copied: Vec<TableRef> = tables.iter().map(|plan| plan.target.place()).collect();
     for plan in tables {
         let parents: Vec<String> = { inheritance_parents(&plan.target).into_iter() }
@@ -50,7 +50,7 @@ pub fn plan_staging_tables(tables: &mut [TablePlan], reload: &ReloadSpec) {
 }
 
 /// Returns the SQL names of the tables from which `table` inherits.
-pub fn inheritance_parents(table: &TableSchema) -> Vec<&str> {
+pub(crate) fn inheritance_parents(table: &TableSchema) -> Vec<&str> {
     let lineage = Engine::Postgres.dialect().kin(table);
     lineage.map(|lineage| lineage.parents).unwrap_or_default()
 }
@@ -113,7 +113,7 @@ fn move_to_staging_schema(target: &mut TableSchema, reload: &ReloadSpec) {
 }
 
 /// Returns the table's ATTACH PARTITION statement, which must not run before the table swap.
-pub fn attach_statement(plan: &TablePlan) -> Option<&str> {
+pub(crate) fn attach_statement(plan: &TablePlan) -> Option<&str> {
     let native = plan.target.native_ddl.as_deref()?;
     split_statements(native)
         .into_iter()
@@ -122,7 +122,7 @@ pub fn attach_statement(plan: &TablePlan) -> Option<&str> {
 
 /// Returns the statements that make a swapped-in table's columns own their sequences. On the
 /// target, these sequences may still belong to the table under its former name.
-pub fn sequence_ownership_statements(plan: &TablePlan) -> Vec<String> {
+pub(crate) fn sequence_ownership_statements(plan: &TablePlan) -> Vec<String> {
     let native = plan.target.native_ddl.as_deref().unwrap_or_default();
     let given = split_statements(native).into_iter().filter_map(|one| {
         let rest = one.strip_prefix(ALTER_SEQUENCE)?;
@@ -138,7 +138,7 @@ pub fn sequence_ownership_statements(plan: &TablePlan) -> Vec<String> {
 
 /// Returns the name and bounds of a source table partition, for example `orders_2025` and
 /// `FOR VALUES …`.
-pub fn partition_bounds(plan: &TablePlan) -> Option<(&str, &str)> {
+pub(crate) fn partition_bounds(plan: &TablePlan) -> Option<(&str, &str)> {
     let native = plan.source.native_ddl.as_deref()?;
     let mut statements = split_statements(native).into_iter();
     let attachment = statements.find(|one| is_attach_statement(one))?;
@@ -165,7 +165,7 @@ fn rewrite_for_staging(text: &str, schema: &str, table: &str) -> String {
 }
 
 /// Makes a statement refer to `table`, which is the SQL name of a table in the staging `schema`.
-pub fn rewrite_statement(statement: &str, schema: &str, table: &str) -> String {
+pub(crate) fn rewrite_statement(statement: &str, schema: &str, table: &str) -> String {
     if let Some(rest) = statement.strip_prefix("ALTER INDEX ") {
         let end = name_end(rest);
         return format!(

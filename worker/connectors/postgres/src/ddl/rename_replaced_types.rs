@@ -11,12 +11,12 @@ use crate::connection::quote::quote_literal;
 use crate::connection::session::PgSession;
 
 /// Name prefix of renamed outdated types.
-pub const OUTDATED_PREFIX: &str = "sterna_old_";
+pub(crate) const OUTDATED_PREFIX: &str = "sterna_old_";
 
 /// Renames the target type that has the name of `new`, and returns whether it did so. The type is
 /// renamed only if one of the reloaded tables (`copies`) uses it, because otherwise it may belong
 /// to another application.
-pub async fn rename_outdated_type(
+pub(crate) async fn rename_outdated_type(
     at: &mut DdlSession,
     new: &SchemaObject,
     copies: &[TablePlan],
@@ -41,7 +41,7 @@ pub async fn rename_outdated_type(
 }
 
 /// Drops the renamed outdated types that have no remaining dependents.
-pub async fn drop_outdated_types(session: &mut PgSession) -> Result<()> {
+pub(crate) async fn drop_outdated_types(session: &mut PgSession) -> Result<()> {
     let sql = format!(
         "SELECT 'DROP TYPE ' || oid::regtype FROM pg_catalog.pg_type WHERE typname = '{OUTDATED_PREFIX}' || oid"
     );

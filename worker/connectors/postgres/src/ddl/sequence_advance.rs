@@ -26,7 +26,7 @@ const NEXTVAL_CALLS_MAX: u32 = 100_000;
 
 /// The ways in which a sequence may be moved.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum SequenceMove {
+pub(crate) enum SequenceMove {
     /// To the given value, in either direction.
     Exact,
     /// To the given value, unless the sequence is already ahead.
@@ -38,7 +38,7 @@ pub enum SequenceMove {
 
 /// A column and a sequence that it owns or takes its default from.
 #[derive(Debug, Deserialize)]
-pub struct SequenceColumn {
+pub(crate) struct SequenceColumn {
     /// The sequence name, quoted for SQL.
     pub sequence: String,
     /// Zero-based position of the table in the list given to [`sequence_columns`].
@@ -55,7 +55,7 @@ pub struct SequenceColumn {
 }
 
 /// Returns the sequence-backed columns of `tables`, an SQL array of qualified table names.
-pub async fn sequence_columns(
+pub(crate) async fn sequence_columns(
     session: &mut PgSession,
     tables: &str,
 ) -> Result<Vec<SequenceColumn>> {
@@ -82,7 +82,7 @@ pub async fn sequence_columns(
 /// Returns whether other tenants may use a sequence: it serves a table that the job shares with them,
 /// or it serves none of the job's `columns` and the job shares any table. `shared_tables` holds values
 /// of [`SequenceColumn::table_index`].
-pub fn is_shared(
+pub(crate) fn is_shared(
     sequence: &str,
     columns: &[SequenceColumn],
     shared_tables: &BTreeSet<u32>,
@@ -98,7 +98,7 @@ pub fn is_shared(
 
 /// Returns SQL that makes `sequence` continue at `next`, the value of its counterpart on another
 /// PostgreSQL server.
-pub fn continue_at(sequence: &str, next: i128, mode: SequenceMove) -> String {
+pub(crate) fn continue_at(sequence: &str, next: i128, mode: SequenceMove) -> String {
     set_next(sequence, &next.to_string(), mode)
 }
 
@@ -106,7 +106,7 @@ impl SequenceColumn {
     /// Returns SQL that advances the sequence to at least `counter`, the source's ascending
     /// counter, and, if `scan_rows` is set, past the column's values. Returns `None` if neither
     /// bound is available.
-    pub fn advance(
+    pub(crate) fn advance(
         &self,
         counter: Option<u64>,
         scan_rows: bool,
@@ -134,7 +134,7 @@ impl SequenceColumn {
 }
 
 /// Implements `Connector::sequence_states`.
-pub async fn read_states(
+pub(crate) async fn read_states(
     host: &PgEndpoint,
     role: Role,
     names: &[TableRef],
@@ -156,7 +156,7 @@ pub async fn read_states(
 }
 
 /// Implements `Connector::advance_sequences`.
-pub async fn advance_named(
+pub(crate) async fn advance_named(
     host: &PgEndpoint,
     role: Role,
     advances: &[SequenceAdvance],

@@ -35,7 +35,7 @@ struct TargetSequence {
 /// Returns the job's objects with their sequence values made safe for the target. Values of
 /// sequences that serve only other tables are omitted, and possibly shared sequences only move
 /// forward. A point-in-time restore has two values per sequence, of which the further one wins.
-pub async fn with_safe_sequence_values(
+pub(crate) async fn with_safe_sequence_values(
     ddl: &mut DdlSession,
     work: &DdlRequest,
 ) -> Result<Vec<SchemaObject>> {
@@ -165,7 +165,7 @@ fn safe_setval(sequence: &TargetSequence, setval: &str, mode: SequenceMove) -> O
 
 /// Advances the sequences used by the tables' columns, except those whose values are set by the
 /// plan's schema objects.
-pub async fn advance_sequences(
+pub(super) async fn advance_sequences(
     ddl: &mut DdlSession,
     work: &DdlRequest,
     tables: &[TablePlan],
@@ -196,7 +196,7 @@ pub async fn advance_sequences(
 
 /// Moves sequences past the values of their columns. The WAL does not show that a sequence was
 /// restarted, so the values that a point-in-time restore knows can both be too low.
-pub async fn advance_past_rows(ddl: &mut DdlSession, work: &DdlRequest) -> Result<()> {
+pub(crate) async fn advance_past_rows(ddl: &mut DdlSession, work: &DdlRequest) -> Result<()> {
     let mut columns = read_job_columns(ddl, work).await?;
     columns.retain(|column| !column.cycles);
     let statements = Vec::from_iter(

@@ -20,7 +20,7 @@ use crate::catalog::tables::ATTACH_SEPARATOR;
 use crate::connection::quote::{ident, idents, qualified, quote_literal};
 
 /// Returns all DDL statements of a plan in execution order. Implements `TargetConnector::ddl`.
-pub fn plan_statements(plan: &Plan, default_schema: &str) -> Vec<String> {
+pub(crate) fn plan_statements(plan: &Plan, default_schema: &str) -> Vec<String> {
     let same_engine = plan.source.engine == Engine::Postgres;
     let tables = &plan.tables;
     let of_stage = |stage: ObjectStage| {
@@ -68,7 +68,7 @@ pub fn plan_statements(plan: &Plan, default_schema: &str) -> Vec<String> {
 }
 
 /// Returns the default schema and the distinct target schemas of `tables`.
-pub fn target_schemas(tables: &[TablePlan], default_schema: &str) -> Vec<String> {
+pub(crate) fn target_schemas(tables: &[TablePlan], default_schema: &str) -> Vec<String> {
     let named = tables
         .iter()
         .filter_map(|table| table.target.schema.clone());
@@ -83,13 +83,13 @@ pub fn target_schemas(tables: &[TablePlan], default_schema: &str) -> Vec<String>
 }
 
 /// Returns the quoted, schema-qualified name of `table`.
-pub fn qualified_table_name(table: &TableSchema, default_schema: &str) -> String {
+pub(crate) fn qualified_table_name(table: &TableSchema, default_schema: &str) -> String {
     let schema = table.schema.as_deref().unwrap_or(default_schema);
     qualified(schema, &table.name)
 }
 
 /// Returns the quoted, schema-qualified name of a table or sequence.
-pub fn qualified_name(relation: &TableRef, default_schema: &str) -> String {
+pub(crate) fn qualified_name(relation: &TableRef, default_schema: &str) -> String {
     qualified(
         relation.schema.as_deref().unwrap_or(default_schema),
         &relation.name,
@@ -97,19 +97,19 @@ pub fn qualified_name(relation: &TableRef, default_schema: &str) -> String {
 }
 
 /// Returns the quoted, schema-qualified target names of `tables`.
-pub fn qualified_table_names(tables: &[TablePlan], default_schema: &str) -> Vec<String> {
+pub(crate) fn qualified_table_names(tables: &[TablePlan], default_schema: &str) -> Vec<String> {
     let name = |table: &TablePlan| qualified_table_name(&table.target, default_schema);
     tables.iter().map(name).collect()
 }
 
 /// Returns an SQL expression for an array of strings.
-pub fn text_array(values: &[String]) -> String {
+pub(crate) fn text_array(values: &[String]) -> String {
     let literals = Vec::from_iter(values.iter().map(|value| quote_literal(value)));
     format!("ARRAY[{}]::text[]", literals.join(", "))
 }
 
 /// Returns an SQL expression for the array of the tables' OIDs.
-pub fn oid_array<'a>(
+pub(crate) fn oid_array<'a>(
     tables: impl IntoIterator<Item = &'a TableSchema>,
     default_schema: &str,
 ) -> String {
@@ -124,7 +124,7 @@ pub fn oid_array<'a>(
 }
 
 /// Returns whether the source's native CREATE TABLE statement can be used unchanged.
-pub fn uses_native_ddl(table: &TablePlan) -> bool {
+pub(crate) fn uses_native_ddl(table: &TablePlan) -> bool {
     table.keeps_definition() && keeps_name(table) && table.target.native_ddl.is_some()
 }
 
@@ -143,7 +143,7 @@ fn uses_native_indexes(table: &TablePlan, same_engine: bool) -> bool {
 /// Returns the statement that adds the primary key after the copy, or `None` if there is no key or
 /// CREATE TABLE includes it. Sorting once is cheaper than maintaining the index per row, which was
 /// measured at half of the load time.
-pub fn add_primary_key_sql(table: &TablePlan, default_schema: &str) -> Option<String> {
+pub(crate) fn add_primary_key_sql(table: &TablePlan, default_schema: &str) -> Option<String> {
     if uses_native_ddl(table) {
         let key = table.target.native_key.as_deref()?;
         return Some(hypertables::adapt_statement(&table.target, key));
@@ -161,7 +161,7 @@ pub fn add_primary_key_sql(table: &TablePlan, default_schema: &str) -> Option<St
 
 /// Returns the statement that adds a lost primary key that CREATE TABLE includes. The key of a
 /// partitioned table also creates or attaches those of its partitions.
-pub fn restore_primary_key_sql(table: &TableSchema, default_schema: &str) -> String {
+pub(crate) fn restore_primary_key_sql(table: &TableSchema, default_schema: &str) -> String {
     let mut lines = table
         .native_ddl
         .iter()
@@ -197,7 +197,7 @@ fn primary_key_clause(table: &TableSchema) -> String {
 }
 
 /// Returns the CREATE TABLE script, without a primary key that [`add_primary_key_sql`] adds later.
-pub fn create_table_sql(table: &TablePlan, default_schema: &str) -> String {
+pub(crate) fn create_table_sql(table: &TablePlan, default_schema: &str) -> String {
     let name = qualified_table_name(&table.target, default_schema);
     ordinary_table_sql(table, default_schema)
         + &hypertables::conversion_script(&table.target, &name)
@@ -245,7 +245,7 @@ fn ordinary_table_sql(table: &TablePlan, default_schema: &str) -> String {
 }
 
 /// Returns a column definition for CREATE TABLE.
-pub fn column_definition(column: &Column) -> String {
+pub(crate) fn column_definition(column: &Column) -> String {
     column_with_sequence(column, None)
 }
 
@@ -280,7 +280,7 @@ fn column_with_sequence(column: &Column, sequence: Option<OwnedSequence>) -> Str
 }
 
 /// Returns the constraint that limits a text column to the values of another engine's enum.
-pub fn enum_check(column: &Column) -> Option<CheckConstraint> {
+pub(crate) fn enum_check(column: &Column) -> Option<CheckConstraint> {
     let (CanonicalType::Enum { values }, "text") = (&column.canonical, column.native_type.as_str())
     else {
         return None;
@@ -293,7 +293,7 @@ pub fn enum_check(column: &Column) -> Option<CheckConstraint> {
 }
 
 /// Returns the SQL that follows DEFAULT in a column definition.
-pub fn default_expression(value: &ColumnDefault, canonical: &CanonicalType) -> String {
+pub(crate) fn default_expression(value: &ColumnDefault, canonical: &CanonicalType) -> String {
     match value {
         // The default is stored as an integer, but a bit column needs a bit string literal.
         ColumnDefault::Literal(number) if matches!(canonical, CanonicalType::Bit { .. }) => {
@@ -323,7 +323,7 @@ pub fn default_expression(value: &ColumnDefault, canonical: &CanonicalType) -> S
 
 /// The statements that create one index.
 #[derive(Debug)]
-pub struct IndexDdl {
+pub(crate) struct IndexDdl {
     pub name: String,
     pub create: String,
     /// The statement that attaches the index to the parent table's index, once both exist.
@@ -331,7 +331,7 @@ pub struct IndexDdl {
 }
 
 /// Returns the DDL for a table's indexes, unique constraints and exclusion constraints.
-pub fn index_statements(
+pub(crate) fn index_statements(
     table: &TablePlan,
     same_engine: bool,
     default_schema: &str,
@@ -374,7 +374,7 @@ fn column_index_sql(index: &Index, table: &TableSchema, default_schema: &str) ->
 
 /// Returns the names of the indexes that require native DDL, if native DDL cannot be used for this
 /// table.
-pub fn unsupported_indexes(table: &TablePlan, same_engine: bool) -> Vec<String> {
+pub(crate) fn unsupported_indexes(table: &TablePlan, same_engine: bool) -> Vec<String> {
     if uses_native_indexes(table, same_engine) {
         return Vec::new();
     }
@@ -384,7 +384,7 @@ pub fn unsupported_indexes(table: &TablePlan, same_engine: bool) -> Vec<String> 
 }
 
 /// Returns the name and ADD CONSTRAINT statement of each foreign key of a table.
-pub fn foreign_key_statements(
+pub(crate) fn foreign_key_statements(
     table: &TablePlan,
     same_engine: bool,
     default_schema: &str,
@@ -436,7 +436,7 @@ fn foreign_key_clause(key: &ForeignKey, default_schema: &str) -> String {
 }
 
 /// Joins an object's statements into one script, which the server runs as a single transaction.
-pub fn object_script(object: &SchemaObject) -> String {
+pub(crate) fn object_script(object: &SchemaObject) -> String {
     object.statements.join(";\n")
 }
 

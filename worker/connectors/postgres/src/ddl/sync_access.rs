@@ -35,7 +35,10 @@ const ROLE_CONFLICTS: [&str; 2] = ["XX000", UNIQUE_VIOLATION];
 const REHEARSED_OBJECTS_MAX: usize = 1_000;
 
 /// Implements `TargetConnector::sync_access`.
-pub async fn sync_access(host: &PgEndpoint, request: AccessRequest) -> Result<Vec<AccessGap>> {
+pub(crate) async fn sync_access(
+    host: &PgEndpoint,
+    request: AccessRequest,
+) -> Result<Vec<AccessGap>> {
     let mut session = host.open_new(Role::Target, PgPurpose::Ddl).await?;
     session.run(DDL_SETTINGS).await?;
     // The server stores the name's bytes unconverted, so in another encoding it differs from the URL's.

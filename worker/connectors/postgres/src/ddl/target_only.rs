@@ -20,7 +20,11 @@ const MEMBERSHIPS: &str = "pg_publication_rel r JOIN pg_publication p ON p.oid =
      p.pubname !~ '^sterna_[0-9a-f]{32}$'";
 
 /// Implements `TargetConnector::keep_target_only`.
-pub async fn run_task(ddl: &mut DdlSession, work: &DdlRequest, live: &[TablePlan]) -> Result<()> {
+pub(crate) async fn run_task(
+    ddl: &mut DdlSession,
+    work: &DdlRequest,
+    live: &[TablePlan],
+) -> Result<()> {
     for staging in &work.tables {
         match Replacement::find(live, staging) {
             Some(table) if work.kind == TaskKind::Create => ensure_replaceable(ddl, table).await?,
@@ -48,7 +52,7 @@ async fn query_pairs(ddl: &mut DdlSession, sql: &str) -> Result<Vec<(String, Str
 }
 
 /// Fails if the live table has target-only columns, or a publication that the role cannot alter.
-pub async fn ensure_replaceable(ddl: &mut DdlSession, table: Replacement<'_>) -> Result<()> {
+pub(crate) async fn ensure_replaceable(ddl: &mut DdlSession, table: Replacement<'_>) -> Result<()> {
     let (_, old) = name_and_oid(ddl, table.live);
     let sql = format!(
         "SELECT attname::text FROM pg_attribute WHERE attrelid = {old} AND attnum > 0 AND NOT \
@@ -67,7 +71,10 @@ pub async fn ensure_replaceable(ddl: &mut DdlSession, table: Replacement<'_>) ->
 }
 
 /// Creates the target-only indexes and valid constraints that the staging table lacks.
-pub async fn complete_staging_table(ddl: &mut DdlSession, table: Replacement<'_>) -> Result<()> {
+pub(crate) async fn complete_staging_table(
+    ddl: &mut DdlSession,
+    table: Replacement<'_>,
+) -> Result<()> {
     let (_, old) = name_and_oid(ddl, table.live);
     let (staging, new) = name_and_oid(ddl, table.staging);
     let add = format!(
@@ -122,7 +129,7 @@ pub async fn complete_staging_table(ddl: &mut DdlSession, table: Replacement<'_>
 /// Removes the live table from its publications. Returns a description of each remaining target-only
 /// item, with the statement that restores it after the swap. Foreign keys to the tables of the OID
 /// array `obsolete` are omitted.
-pub async fn detach(
+pub(crate) async fn detach(
     ddl: &mut DdlSession,
     table: Replacement<'_>,
     obsolete: &str,

@@ -12,12 +12,12 @@ use crate::connection::quote::quote_literal;
 use crate::connection::session::PgSession;
 
 /// A table to truncate: its quoted name and its entry in the TRUNCATE list, such as `ONLY x`.
-pub struct TruncateItem {
+pub(crate) struct TruncateItem {
     pub name: String,
     pub clause: String,
 }
 
-pub async fn truncate_tables(ddl: &mut DdlSession, tables: &[TruncateItem]) -> Result<()> {
+pub(crate) async fn truncate_tables(ddl: &mut DdlSession, tables: &[TruncateItem]) -> Result<()> {
     if tables.is_empty() {
         return Ok(());
     }
@@ -78,7 +78,10 @@ async fn truncate_statements(
 
 /// Fails if a non-empty table outside `all` references a table in it. `all` is an SQL array of
 /// table OIDs.
-pub async fn ensure_referencing_tables_empty(session: &mut PgSession, all: &str) -> Result<()> {
+pub(crate) async fn ensure_referencing_tables_empty(
+    session: &mut PgSession,
+    all: &str,
+) -> Result<()> {
     find_referencing_tables(session, all).await.map(drop)
 }
 

@@ -31,7 +31,7 @@ const STATEMENT_BYTES: u64 = 32 << 20;
 
 /// The target table, columns and format of a COPY FROM STDIN statement.
 #[derive(Clone)]
-pub struct CopyInSpec {
+pub(crate) struct CopyInSpec {
     pub table: String,
     /// The quoted, schema-qualified table name.
     pub relation: String,
@@ -69,7 +69,7 @@ type CopyInOutcome = (DriverConnection, std::result::Result<u64, CopyInError>);
 /// batch, unless network latency is so high that its two round trips would dominate the time per
 /// batch.
 #[derive(Default)]
-pub struct ShortCopyPolicy {
+pub(crate) struct ShortCopyPolicy {
     /// The shortest observed time to start a statement, an estimate of network latency.
     min_latency: Option<Duration>,
     /// Number of batches sent in the current statement.
@@ -79,7 +79,7 @@ pub struct ShortCopyPolicy {
 impl ShortCopyPolicy {
     /// Returns whether the statement should end after the batch just sent. For the first batch of a
     /// statement, `start_latency` is the time that sending it took.
-    pub fn should_end(&mut self, start_latency: Option<Duration>) -> bool {
+    pub(crate) fn should_end(&mut self, start_latency: Option<Duration>) -> bool {
         let more = self.min_latency.unwrap_or_default().as_micros() / LATENCY_STEP.as_micros();
         if let Some(took) = start_latency {
             self.min_latency = Some(self.min_latency.map_or(took, |lowest| lowest.min(took)));
@@ -92,7 +92,7 @@ impl ShortCopyPolicy {
 
 /// A COPY FROM STDIN in progress. It owns the session's connection, so dropping it closes the
 /// connection.
-pub struct CopyIn {
+pub(crate) struct CopyIn {
     load: Arc<CopyInSpec>,
     /// The future that sends the data. It makes progress only while it is polled.
     transfer: Pin<Box<dyn Future<Output = CopyInOutcome> + Send>>,
@@ -104,7 +104,7 @@ pub struct CopyIn {
 }
 
 impl CopyIn {
-    pub fn begin(session: &mut PgSession, load: &Arc<CopyInSpec>) -> Result<CopyIn> {
+    pub(crate) fn begin(session: &mut PgSession, load: &Arc<CopyInSpec>) -> Result<CopyIn> {
         let conn = session.take_connection()?;
         // A capacity of one is enough, because each batch is acknowledged before the next is
         // queued.
@@ -120,13 +120,13 @@ impl CopyIn {
         })
     }
 
-    pub fn uses_spec(&self, load: &Arc<CopyInSpec>) -> bool {
+    pub(crate) fn uses_spec(&self, load: &Arc<CopyInSpec>) -> bool {
         Arc::ptr_eq(&self.load, load)
     }
 
     /// Sends a batch. Returns `Some(self)` if the statement can take more rows, or `None` if it
     /// reached its size limit and was completed. An error ends the statement.
-    pub async fn send_batch(
+    pub(crate) async fn send_batch(
         mut self,
         session: &mut PgSession,
         batch: RowBatch,
@@ -161,7 +161,7 @@ impl CopyIn {
     }
 
     /// Completes the statement. Fails unless the server inserted every row.
-    pub async fn finish(self, session: &mut PgSession) -> Result<()> {
+    pub(crate) async fn finish(self, session: &mut PgSession) -> Result<()> {
         let CopyIn { load, batches, .. } = self;
         drop(batches);
         let ended = match timeout(transfer_timeout(), self.transfer).await {

@@ -13,7 +13,7 @@ use crate::connection::quote::{qualified, quote_literal};
 use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
 use crate::read::range_condition::range_condition;
 
-pub async fn delete_partitions(
+pub(crate) async fn delete_partitions(
     host: &PgEndpoint,
     work: &DdlRequest,
     outdated: &OutdatedPartitions,

@@ -31,7 +31,7 @@ const OBJECTS_PER_QUERY: usize = 200;
 const CHUNK_BYTES: usize = 2 << 20;
 
 /// Reads the next large object chunks after position `from`. Implements `Connector::pieces`.
-pub async fn read_chunks(
+pub(crate) async fn read_chunks(
     session: &mut PgSession,
     from: LargeObjectCursor,
 ) -> Result<Vec<LargeObjectChunk>> {
@@ -90,7 +90,7 @@ pub async fn read_chunks(
 
 /// Writes the large object chunks that differ on the target in one transaction, and returns whether
 /// anything changed. Implements `TargetConnector::put_pieces`.
-pub async fn write_chunks(
+pub(crate) async fn write_chunks(
     host: &PgEndpoint,
     work: &DdlRequest,
     chunks: &[LargeObjectChunk],
@@ -108,7 +108,7 @@ pub async fn write_chunks(
 }
 
 /// Implements `Connector::copied_large_objects`.
-pub async fn copied_by(
+pub(crate) async fn copied_by(
     host: &PgEndpoint,
     job: &JobUid,
     numbers: &[u32],
@@ -133,7 +133,7 @@ pub async fn copied_by(
         .collect())
 }
 
-pub struct PgLargeObjectWriter {
+pub(crate) struct PgLargeObjectWriter {
     ddl: DdlSession,
     work: DdlRequest,
     checkpoints: String,
@@ -144,7 +144,7 @@ pub struct PgLargeObjectWriter {
 }
 
 impl PgLargeObjectWriter {
-    pub async fn open(host: &PgEndpoint, work: DdlRequest) -> Result<PgLargeObjectWriter> {
+    pub(crate) async fn open(host: &PgEndpoint, work: DdlRequest) -> Result<PgLargeObjectWriter> {
         let mut ddl = Box::pin(ddl::open_session(host, &work)).await?;
         // The job may create an event trigger while this session is open.
         ddl.session.try_replica_role().await?;

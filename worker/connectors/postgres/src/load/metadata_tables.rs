@@ -13,11 +13,11 @@ use crate::connection::session::{PgEndpoint, PgSession};
 use crate::error::{PgError, UNIQUE_VIOLATION};
 
 /// The schema that holds Sterna's metadata tables.
-pub const METADATA_SCHEMA: &str = "sterna";
+pub(crate) const METADATA_SCHEMA: &str = "sterna";
 /// Name of the fence table in the default schema, used if the `sterna` schema cannot be created.
-pub const FALLBACK_FENCE: &str = "sterna_fence";
-pub const FALLBACK_LEDGER: &str = "sterna_ledger";
-pub const FALLBACK_FOLLOW: &str = "sterna_follow";
+pub(crate) const FALLBACK_FENCE: &str = "sterna_fence";
+pub(crate) const FALLBACK_LEDGER: &str = "sterna_ledger";
+pub(crate) const FALLBACK_FOLLOW: &str = "sterna_follow";
 /// The errors for a schema, table or row type that is created concurrently, despite IF NOT EXISTS.
 const LOST_RACE: [&str; 4] = [UNIQUE_VIOLATION, "42P06", "42P07", "42710"];
 
@@ -41,7 +41,7 @@ fn in_default_schema(schema: &str) -> MetadataTables {
 
 /// Locates the metadata tables. Returns `None` if they do not exist or the user lacks privileges on
 /// them.
-pub async fn find(
+pub(crate) async fn find(
     session: &mut PgSession,
     host: &PgEndpoint,
 ) -> Result<Option<MetadataTables>, PgError> {
@@ -80,7 +80,7 @@ pub async fn find(
 }
 
 /// Locates the metadata tables, creating or upgrading them if necessary.
-pub async fn ensure(
+pub(crate) async fn ensure(
     session: &mut PgSession,
     host: &PgEndpoint,
     current: &LeaseCheck,
@@ -184,7 +184,7 @@ async fn upgrade_tables(
 }
 
 /// Drops the metadata tables and the `sterna` schema, unless another job uses them.
-pub async fn drop_if_unused(
+pub(crate) async fn drop_if_unused(
     session: &mut PgSession,
     metadata: &MetadataTables,
 ) -> Result<(), PgError> {

@@ -33,7 +33,7 @@ use crate::error::OUT_OF_MEMORY;
 
 impl CopyInSpec {
     /// Creates a text-format COPY for a table. CDC changes always use this format.
-    pub fn new(host: &PgEndpoint, plan: &TablePlan) -> CopyInSpec {
+    pub(crate) fn new(host: &PgEndpoint, plan: &TablePlan) -> CopyInSpec {
         let rows = plan.rows().copied_columns();
         let fields: Vec<CopyField> = plan
             .target
@@ -103,7 +103,7 @@ impl CopyInSpec {
     }
 
     /// Loads one batch in its own COPY statement. Fails unless every row is inserted.
-    pub async fn load_batch(
+    pub(crate) async fn load_batch(
         self: &Arc<CopyInSpec>,
         session: &mut PgSession,
         batch: RowBatch,
@@ -128,7 +128,7 @@ struct LoadedTable {
 }
 
 /// The loader of one transaction's tables.
-pub struct PostgresLoader {
+pub(crate) struct PostgresLoader {
     host: PgEndpoint,
     job: JobUid,
     tables: Vec<LoadedTable>,
@@ -198,7 +198,7 @@ impl PostgresLoader {
     }
 }
 
-pub fn open_writer(
+pub(crate) fn open_writer(
     host: &PgEndpoint,
     txn: TxnId,
     tables: &[(PartitionNo, TablePlan)],
@@ -224,7 +224,9 @@ pub fn open_writer(
 }
 
 /// Opens a target session for writing, and locates the metadata tables if they exist.
-pub async fn connect_target(host: &PgEndpoint) -> Result<(PgSession, Option<MetadataTables>)> {
+pub(crate) async fn connect_target(
+    host: &PgEndpoint,
+) -> Result<(PgSession, Option<MetadataTables>)> {
     let mut session = host.open(Role::Target, PgPurpose::Load).await?;
     let metadata = metadata_tables::find(&mut session, host).await?;
     Ok((session, metadata))

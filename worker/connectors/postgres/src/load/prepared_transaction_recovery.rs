@@ -29,7 +29,7 @@ use crate::error::{
 };
 
 /// Returns a transaction's global identifier as an SQL literal.
-pub fn gid_literal(txn: &TxnId) -> String {
+pub(crate) fn gid_literal(txn: &TxnId) -> String {
     quote_literal(&txn.to_string())
 }
 
@@ -42,7 +42,7 @@ fn advisory_lock_key(job: &JobUid) -> i64 {
 
 /// Lists Sterna's prepared transactions in the current database. Those of other databases cannot be
 /// ended from this session.
-pub async fn list_prepared(session: &mut PgSession) -> Result<Vec<TxnId>, PgError> {
+pub(crate) async fn list_prepared(session: &mut PgSession) -> Result<Vec<TxnId>, PgError> {
     let sql = "SELECT gid FROM pg_catalog.pg_prepared_xacts WHERE database = current_database() \
                AND gid LIKE 'sterna/%' ORDER BY gid";
     let rows = session.rows(sql).await?;

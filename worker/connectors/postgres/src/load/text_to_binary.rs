@@ -17,7 +17,7 @@ use crate::connection::quote::quote_literal;
 use crate::connection::session::PgSession;
 
 /// Size of the largest batch that is converted, because conversion copies the data.
-pub const BATCH_BYTES_MAX: usize = 4 * limits::BATCH_BYTES;
+pub(crate) const BATCH_BYTES_MAX: usize = 4 * limits::BATCH_BYTES;
 /// Days from the Unix epoch to PostgreSQL's epoch, 2000-01-01.
 const PG_EPOCH_DAYS: i64 = 10_957;
 const DAY_US: i64 = 86_400_000_000;
@@ -176,14 +176,14 @@ fn encode_numeric(cell: &[u8], out: &mut Vec<u8>) -> Option<()> {
 }
 
 /// A converter of one table's rows from text to the binary COPY format.
-pub struct BinaryConverter {
+pub(super) struct BinaryConverter {
     columns: Vec<(BinaryType, CopyCodec)>,
 }
 
 impl BinaryConverter {
     /// Creates a converter from the target table's column types. Returns `None` if a type is not
     /// supported or the table has no columns.
-    pub async fn for_table(
+    pub(crate) async fn for_table(
         session: &mut PgSession,
         relation: &str,
         fields: &[CopyField],
@@ -226,7 +226,7 @@ impl BinaryConverter {
     }
 
     /// Converts a batch to binary values. Returns `None` if the batch must be sent as text.
-    pub fn convert(&self, batch: &RowBatch) -> Option<RowBatch> {
+    pub(super) fn convert(&self, batch: &RowBatch) -> Option<RowBatch> {
         let mut packed = RowBatch::new(batch.columns());
         let (mut cells, mut scratch) = (batch.cells(), Vec::new());
         for _ in 0..batch.rows() {

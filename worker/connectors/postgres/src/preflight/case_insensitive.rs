@@ -8,10 +8,10 @@ use super::check_context::PostgresChecker;
 use crate::connection::quote::{ident, quote_literal};
 use crate::ddl::citext;
 
-pub const NAME: &str = common::plan::mapping::case_insensitive::CHECK_NAME;
+pub(super) const NAME: &str = common::plan::mapping::case_insensitive::CHECK_NAME;
 
 /// Checks the job's setting `case_insensitive`.
-pub async fn check(checker: &mut PostgresChecker<'_>) -> Result<Check> {
+pub(super) async fn check(checker: &mut PostgresChecker<'_>) -> Result<Check> {
     let sql = format!(
         "SELECT quote_ident(n.nspname), has_schema_privilege(n.oid, 'USAGE')::text, (n.nspname = {} OR \
          n.nspname = ANY (SELECT btrim(unnest(string_to_array(reset_val, ',')), ' \"') FROM pg_settings \

@@ -17,10 +17,10 @@ use crate::connection::quote::{qualified, quote_literal};
 use crate::connection::session::{PgEndpoint, PgPurpose, PgSession, TextRow};
 use crate::error::is_unavailable;
 
-pub const SETTINGS_QUERY: &str = "SELECT lower(name), reset_val FROM pg_catalog.pg_settings";
+pub(crate) const SETTINGS_QUERY: &str = "SELECT lower(name), reset_val FROM pg_catalog.pg_settings";
 
 /// The session and request with which preflight checks run.
-pub struct PostgresChecker<'a> {
+pub(crate) struct PostgresChecker<'a> {
     pub host: &'a PgEndpoint,
     pub request: &'a CheckRequest,
     pub end: CheckScope,
@@ -35,7 +35,7 @@ pub struct PostgresChecker<'a> {
 
 /// The degree to which a job depends on CDC.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum WalRequirement {
+pub(crate) enum WalRequirement {
     /// The job does not read the WAL.
     Unused,
     /// The job uses CDC if it is available.
@@ -45,7 +45,7 @@ pub enum WalRequirement {
 
 /// Opens a session for checks: read-only on a source, and writable on a target so that write
 /// privileges can be tested.
-pub async fn open_check_session(host: &PgEndpoint, role: Role) -> Result<PgSession> {
+pub(crate) async fn open_check_session(host: &PgEndpoint, role: Role) -> Result<PgSession> {
     let purpose = match role {
         Role::Source => PgPurpose::Read,
         Role::Target => PgPurpose::Ddl,
@@ -58,7 +58,7 @@ pub async fn open_check_session(host: &PgEndpoint, role: Role) -> Result<PgSessi
 impl PostgresChecker<'_> {
     /// Returns a check's result, converting an error into a failed check. Reconnects if the check
     /// left the session broken.
-    pub async fn finish_check(&mut self, name: &str, answer: Result<Check>) -> Check {
+    pub(crate) async fn finish_check(&mut self, name: &str, answer: Result<Check>) -> Check {
         self.reconnect_if_broken().await;
         match answer {
             Ok(check) => check,
@@ -68,7 +68,11 @@ impl PostgresChecker<'_> {
 
     /// Like [`PostgresChecker::finish_check`], for a check that only gives advice. It becomes a
     /// warning if the server does not offer a function or view that it reads.
-    pub async fn finish_advisory_check(&mut self, name: &str, answer: Result<Check>) -> Check {
+    pub(crate) async fn finish_advisory_check(
+        &mut self,
+        name: &str,
+        answer: Result<Check>,
+    ) -> Check {
         let answer = match answer {
             Err(error) if is_unavailable(&error) => Ok(self
                 .warning(name, Code::NotVisible, error.failure.what)
@@ -86,19 +90,19 @@ impl PostgresChecker<'_> {
         }
     }
 
-    pub fn passed(&self, name: &str, found: impl Into<String>) -> Check {
+    pub(crate) fn passed(&self, name: &str, found: impl Into<String>) -> Check {
         Check::passed(name, self.end, found)
     }
 
-    pub fn warning(&self, name: &str, code: Code, found: impl Into<String>) -> Check {
+    pub(crate) fn warning(&self, name: &str, code: Code, found: impl Into<String>) -> Check {
         Check::warning(name, self.end, code, found)
     }
 
-    pub fn failed(&self, name: &str, code: Code, found: impl Into<String>) -> Check {
+    pub(crate) fn failed(&self, name: &str, code: Code, found: impl Into<String>) -> Check {
         Check::failed(name, self.end, code, found)
     }
 
-    pub fn wal_requirement(&self) -> WalRequirement {
+    pub(crate) fn wal_requirement(&self) -> WalRequirement {
         match (&self.request.spec.purpose, self.request.spec.follow) {
             (JobPurpose::Verify(_) | JobPurpose::Repair(_) | JobPurpose::Assess, _)
             | (_, FollowMode::Off) => WalRequirement::Unused,
@@ -109,7 +113,7 @@ impl PostgresChecker<'_> {
 
     /// Reports a problem that prevents CDC: as a failure if the job requires CDC, and as a warning
     /// otherwise.
-    pub fn cdc_unavailable(&self, name: &str, found: impl Into<String>, why: &str) -> Check {
+    pub(crate) fn cdc_unavailable(&self, name: &str, found: impl Into<String>, why: &str) -> Check {
         let check = self.failed(name, Code::LogUnusable, found);
         match self.wal_requirement() {
             WalRequirement::Required => check.means(format!("{why}; this job requires CDC")),
@@ -123,13 +127,13 @@ impl PostgresChecker<'_> {
     }
 
     /// Returns the quoted, schema-qualified name of `table`.
-    pub fn qualified_name(&self, table: &TableSchema) -> String {
+    pub(crate) fn qualified_name(&self, table: &TableSchema) -> String {
         qualified(self.host.schema_of(table.schema.as_deref()), &table.name)
     }
 
     /// Returns the job's table names as an SQL `text[]` expression, or `None` if the job has no
     /// tables.
-    pub fn table_names_array(&self) -> Option<String> {
+    pub(crate) fn table_names_array(&self) -> Option<String> {
         let tables = self.request.tables.iter();
         let list: Vec<String> = tables
             .map(|table| quote_literal(&self.qualified_name(table)))
@@ -139,7 +143,7 @@ impl PostgresChecker<'_> {
 
     /// Returns the ordinary tables and leaf partitions that store the rows that the job must
     /// replicate.
-    pub async fn leaf_relations(&mut self) -> Result<Vec<LeafRelation>> {
+    pub(crate) async fn leaf_relations(&mut self) -> Result<Vec<LeafRelation>> {
         if self.relations.is_empty() {
             let (host, tables) = (self.host, &self.request.tables);
             self.relations = match self.request.spec.may_defer_tables() {
@@ -152,7 +156,7 @@ impl PostgresChecker<'_> {
 
     /// Runs the read-only queries of the following checks in one round trip. If any query fails, no
     /// result is kept, so that each check runs its own query and reports its own error.
-    pub async fn prefetch(&mut self, queries: &[&str]) {
+    pub(crate) async fn prefetch(&mut self, queries: &[&str]) {
         let queries: Vec<String> = queries.iter().copied().map(str::to_owned).collect();
         let outputs = self
             .session
@@ -165,7 +169,7 @@ impl PostgresChecker<'_> {
     }
 
     /// Runs a query and returns its rows as text, with NULL as an empty string.
-    pub async fn query_rows(&mut self, sql: &str) -> Result<Vec<Vec<String>>> {
+    pub(crate) async fn query_rows(&mut self, sql: &str) -> Result<Vec<Vec<String>>> {
         let rows = match self.prefetched.remove(sql) {
             Some(rows) => rows,
             None => self.session.rows(sql).await?,
@@ -175,7 +179,7 @@ impl PostgresChecker<'_> {
     }
 
     /// Runs a query and returns its first row, or an empty row if there is none.
-    pub async fn query_row(&mut self, sql: &str) -> Result<CheckRow> {
+    pub(crate) async fn query_row(&mut self, sql: &str) -> Result<CheckRow> {
         Ok(CheckRow(
             self.query_rows(sql)
                 .await?
@@ -186,7 +190,7 @@ impl PostgresChecker<'_> {
     }
 
     /// Returns the `reset_val` of a server setting, which ignores SET commands in this session.
-    pub async fn setting(&mut self, name: &str) -> Result<String> {
+    pub(crate) async fn setting(&mut self, name: &str) -> Result<String> {
         if self.settings.is_empty() {
             let rows = self
                 .query_rows(SETTINGS_QUERY)
@@ -203,18 +207,18 @@ impl PostgresChecker<'_> {
 }
 
 /// A result row of text values, accessed by column position.
-pub struct CheckRow(Vec<String>);
+pub(crate) struct CheckRow(Vec<String>);
 
 impl CheckRow {
-    pub fn text(&self, at: usize) -> &str {
+    pub(crate) fn text(&self, at: usize) -> &str {
         self.0.get(at).map_or("", String::as_str)
     }
 
-    pub fn is_true(&self, at: usize) -> bool {
+    pub(crate) fn is_true(&self, at: usize) -> bool {
         self.text(at) == "true"
     }
 
-    pub fn number(&self, at: usize) -> i64 {
+    pub(crate) fn number(&self, at: usize) -> i64 {
         self.text(at).parse().unwrap_or(0)
     }
 }

@@ -17,7 +17,11 @@ use crate::ddl::citext;
 
 /// Counts the source rows that would violate a constraint on the target. Implements
 /// `Connector::check_rows`.
-pub async fn check_rows(host: &PgEndpoint, mut tables: Vec<TableSchema>, to: Engine) -> Vec<Check> {
+pub(crate) async fn check_rows(
+    host: &PgEndpoint,
+    mut tables: Vec<TableSchema>,
+    to: Engine,
+) -> Vec<Check> {
     let Ok(mut session) = open_check_session(host, Role::Source).await else {
         return Vec::new();
     };

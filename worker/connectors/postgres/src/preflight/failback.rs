@@ -10,7 +10,7 @@ use crate::connection::version::Feature;
 
 /// Tries to disable triggers, as reverse replication does. A job with a DBA's publication is not
 /// checked, because its account is meant only to read.
-pub async fn predict_refusal(checker: &mut PostgresChecker<'_>) -> Option<Check> {
+pub(crate) async fn predict_refusal(checker: &mut PostgresChecker<'_>) -> Option<Check> {
     let request = checker.request;
     let spec = &request.spec;
     let may_reverse = spec.follow == FollowMode::Live

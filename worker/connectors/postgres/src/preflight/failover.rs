@@ -12,7 +12,7 @@ use crate::cdc::failover_slots::{
     ABSENT_STANDBYS_QUERY, ABSENT_STANDBYS_REMEDY, supports_failover_slots,
 };
 
-pub const CHECK_NAME: &str = "failover";
+pub(super) const CHECK_NAME: &str = "failover";
 
 /// Query for the number of standbys, the slots of those that have one, whether one of those sends
 /// feedback, and whether one synchronizes slots. The synchronizing session has the standby's
@@ -26,7 +26,7 @@ const STANDBYS_QUERY: &str = "WITH standby AS (SELECT r.application_name, s.slot
     IS NOT NULL AND (a.application_name LIKE '%slotsync worker' OR a.application_name IN (SELECT \
     application_name FROM standby))))::text FROM standby";
 
-pub async fn check_failover(checker: &mut PostgresChecker<'_>) -> Result<Check> {
+pub(crate) async fn check_failover(checker: &mut PostgresChecker<'_>) -> Result<Check> {
     if checker.request.spec.target.is_archive() {
         return Ok(checker.passed(CHECK_NAME, "not applicable: a backup does not fail over"));
     }

@@ -12,7 +12,7 @@ use crate::cdc::slot_and_publication::has_running_job_sql;
 use crate::cdc::{replica_identity, standby};
 use crate::connection::quote::{ident, quote_literal};
 
-pub async fn check_leftovers(checker: &mut PostgresChecker<'_>) -> Result<Check> {
+pub(crate) async fn check_leftovers(checker: &mut PostgresChecker<'_>) -> Result<Check> {
     let name = "left-behind";
     if checker.session.server.in_recovery && checker.request.spec.publication.is_none() {
         return Ok(checker.passed(name, "not applicable: CDC is not used on a standby"));

@@ -23,7 +23,7 @@ const WAL_KEEP_MIN_MB: i64 = 1024;
 /// Number of replication slots, and of WAL senders, that a job needs.
 const SLOTS_MIN: i64 = 1;
 
-pub async fn run_cdc_checks(checker: &mut PostgresChecker<'_>) -> Vec<Check> {
+pub(crate) async fn run_cdc_checks(checker: &mut PostgresChecker<'_>) -> Vec<Check> {
     let mut checks = Vec::new();
     // The `read-only` check reports a standby on which CDC does not run.
     let options = CaptureOptions::from_spec(&checker.request.spec);

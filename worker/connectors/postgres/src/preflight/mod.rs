@@ -31,7 +31,7 @@ use crate::connection::managed_services;
 use crate::connection::session::PgEndpoint;
 
 /// Runs all preflight checks for the server's role in the job. Implements `Connector::check`.
-pub async fn run_preflight(host: &PgEndpoint, request: &CheckRequest) -> Vec<Check> {
+pub(crate) async fn run_preflight(host: &PgEndpoint, request: &CheckRequest) -> Vec<Check> {
     let scope = match request.role {
         Role::Source => CheckScope::Source,
         Role::Target => CheckScope::Target,

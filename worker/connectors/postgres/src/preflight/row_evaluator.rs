@@ -14,7 +14,7 @@ use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
 
 struct PgEvaluator(PgSession);
 
-pub async fn open(host: &PgEndpoint) -> Result<Box<dyn RowEvaluator>> {
+pub(crate) async fn open(host: &PgEndpoint) -> Result<Box<dyn RowEvaluator>> {
     let mut session = host.open(Role::Target, PgPurpose::Read).await?;
     // Inspected definitions name their types and functions relative to this path.
     session.set_search_path(&[&host.schema]).await?;

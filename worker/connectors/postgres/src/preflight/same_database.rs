@@ -14,7 +14,7 @@ use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
 const DATABASE_OID_QUERY: &str =
     "SELECT oid::text FROM pg_catalog.pg_database WHERE datname = current_database()";
 
-pub async fn identity_markers(host: &PgEndpoint) -> Result<DatabaseIdentity> {
+pub(crate) async fn identity_markers(host: &PgEndpoint) -> Result<DatabaseIdentity> {
     let mut session = host.open(Role::Source, PgPurpose::Read).await?;
     let upstream = if session.server.in_recovery {
         vec![Lineage::read(&mut session, host).await?.into_marker()]
@@ -81,7 +81,7 @@ impl Lineage {
     }
 }
 
-pub async fn matches_marker(host: &PgEndpoint, marker: &IdentityMarker) -> Result<bool> {
+pub(crate) async fn matches_marker(host: &PgEndpoint, marker: &IdentityMarker) -> Result<bool> {
     let mut session = host.open(Role::Target, PgPurpose::Read).await?;
     match marker {
         IdentityMarker::Lock(name) => {

@@ -30,7 +30,7 @@ const TESTABLE_KINDS: [&str; 5] = [
 /// SQLSTATEs that indicate that an object with the same name already exists.
 const DUPLICATE_SQLSTATES: [&str; 2] = ["42710", "23505"];
 
-pub async fn check_objects(checker: &mut PostgresChecker<'_>) -> Result<Check> {
+pub(crate) async fn check_objects(checker: &mut PostgresChecker<'_>) -> Result<Check> {
     let name = "objects";
     let request = checker.request;
     if request.objects.is_empty() || checker.session.server.in_recovery {
@@ -162,7 +162,7 @@ async fn try_create_objects<'a>(
 
 /// Implements `Connector::irrevocable_privileges`. The bootstrap superuser owns the objects of a
 /// trusted extension that another role creates.
-pub async fn irrevocable_privileges(
+pub(crate) async fn irrevocable_privileges(
     host: &PgEndpoint,
     objects: &[SchemaObject],
 ) -> Result<Vec<(String, String)>> {

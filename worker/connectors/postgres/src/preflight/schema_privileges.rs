@@ -28,7 +28,7 @@ const SCHEMA_QUALIFIED_KINDS: [&str; 8] = [
     "materialized view",
 ];
 
-pub async fn check_schema_privileges(checker: &mut PostgresChecker<'_>) -> Result<Check> {
+pub(crate) async fn check_schema_privileges(checker: &mut PostgresChecker<'_>) -> Result<Check> {
     if !checker.request.writes() || checker.session.server.in_recovery {
         return Ok(checker.passed(CHECK_NAME, "the job creates nothing on the target"));
     }

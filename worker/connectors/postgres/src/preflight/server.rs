@@ -19,7 +19,7 @@ const IDLE_TRANSACTION_SECONDS: u32 = 5;
 /// Number of free connections that a job with a few workers needs.
 const CONNECTIONS_MIN: i64 = 12;
 
-pub async fn run_server_checks(checker: &mut PostgresChecker<'_>) -> Vec<Check> {
+pub(crate) async fn run_server_checks(checker: &mut PostgresChecker<'_>) -> Vec<Check> {
     let mut checks = vec![check_version(checker), check_encoding(checker)];
     let result = check_collations(checker).await;
     checks.push(checker.finish_advisory_check("collations", result).await);

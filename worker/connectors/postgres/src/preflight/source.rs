@@ -13,7 +13,7 @@ use crate::cdc::prerequisites::{self, CaptureOptions};
 use crate::cdc::standby;
 use crate::connection::quote::{ident, idents, quote_literal};
 
-pub async fn run_source_checks(checker: &mut PostgresChecker<'_>) -> Vec<Check> {
+pub(crate) async fn run_source_checks(checker: &mut PostgresChecker<'_>) -> Vec<Check> {
     let result = check_standby(checker).await;
     let mut checks = vec![checker.finish_check("read-only", result).await];
     let access = test_read_access(checker).await;

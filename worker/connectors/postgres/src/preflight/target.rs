@@ -17,7 +17,7 @@ use crate::ddl::{drop_existing, sql_builder, truncate};
 /// Number of concurrent prepared transactions that a job with a few workers needs.
 const PREPARED_MIN: i64 = 8;
 
-pub async fn run_target_checks(checker: &mut PostgresChecker<'_>) -> Vec<Check> {
+pub(crate) async fn run_target_checks(checker: &mut PostgresChecker<'_>) -> Vec<Check> {
     let mut checks = Vec::new();
     let result = check_writable(checker).await;
     checks.push(checker.finish_check("read-only", result).await);

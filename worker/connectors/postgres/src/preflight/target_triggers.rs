@@ -36,7 +36,7 @@ impl FiringTriggers {
 
 /// Checks whether the user can set `session_replication_role`, and if not, which triggers would
 /// fire on written rows.
-pub async fn check_replication_role(checker: &mut PostgresChecker<'_>) -> Result<Check> {
+pub(crate) async fn check_replication_role(checker: &mut PostgresChecker<'_>) -> Result<Check> {
     let name = "replication-role";
     if !checker.request.writes() {
         return Ok(checker.passed(name, "the job does not write to the target"));
@@ -128,7 +128,7 @@ async fn find_acting_keys(checker: &mut PostgresChecker<'_>) -> Result<Option<Fi
 
 /// Checks for table triggers that sessions cannot disable, and for event triggers that would fire
 /// on the job's DDL.
-pub async fn check_triggers(checker: &mut PostgresChecker<'_>) -> Result<Check> {
+pub(super) async fn check_triggers(checker: &mut PostgresChecker<'_>) -> Result<Check> {
     let name = "triggers";
     if !checker.request.writes() {
         return Ok(checker.passed(name, "no triggers fire on the job's statements"));

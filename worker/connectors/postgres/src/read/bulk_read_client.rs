@@ -32,7 +32,7 @@ const HEADER_BYTES: usize = 5;
 const LATENCY_SAMPLES: u32 = 3;
 
 /// A connection for bulk reads that bypasses the SQL driver.
-pub struct PgBulkConnection {
+pub(crate) struct PgBulkConnection {
     pub version: ServerVersion,
     wire: BufferedSocket,
     name: String,
@@ -54,7 +54,7 @@ pub struct PgBulkConnection {
 
 /// The reason why [`PgBulkConnection::fill`] returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FillStatus {
+pub(crate) enum FillStatus {
     /// The consumer has enough data; more rows may follow.
     Enough,
     /// The portal is suspended until more rows are requested.
@@ -66,7 +66,7 @@ pub enum FillStatus {
 impl PgBulkConnection {
     /// Takes a pooled connection or opens a new one, with the session settings of
     /// [`PgPurpose::Read`]. Returns `None` if the caller must use the SQL driver instead.
-    pub async fn open(host: &PgEndpoint, role: Role) -> Option<PgBulkConnection> {
+    pub(crate) async fn open(host: &PgEndpoint, role: Role) -> Option<PgBulkConnection> {
         let options = host.options.chosen()?;
         // Settings must not leak to other clients of a transaction pooler, so the driver must first
         // rule out such a pooler.
@@ -133,29 +133,29 @@ impl PgBulkConnection {
     }
 
     /// Sets the time for which the server may send nothing.
-    pub fn set_read_deadline(&mut self, deadline_ms: u64) {
+    pub(crate) fn set_read_deadline(&mut self, deadline_ms: u64) {
         self.wire.read_deadline_ms = deadline_ms;
     }
 
     /// Sets the memory budget from which large rows reserve space before they are read.
-    pub fn with_memory_budget(mut self, reservation: MemoryReservation) -> PgBulkConnection {
+    pub(crate) fn with_memory_budget(mut self, reservation: MemoryReservation) -> PgBulkConnection {
         self.wire.reservation = reservation;
         self
     }
 
     /// Runs statements that return no rows in the round trip of the next query, which fails if they do.
-    pub fn defer(&mut self, sql: &str) {
+    pub(crate) fn defer(&mut self, sql: &str) {
         self.deferred.extend([sql, "; "]);
     }
 
     /// Runs statements and discards their results.
-    pub async fn run(&mut self, sql: &str) -> Result<()> {
+    pub(crate) async fn run(&mut self, sql: &str) -> Result<()> {
         self.send_query(sql).await?;
         self.drain().await
     }
 
     /// Runs a SELECT of one row whose values need no escaping in COPY's text format.
-    pub async fn row_within(
+    pub(crate) async fn row_within(
         &mut self,
         select: &str,
         deadline_ms: u64,
@@ -189,7 +189,7 @@ impl PgBulkConnection {
 
     /// Sends a query, usually COPY TO STDOUT, whose rows are then read with
     /// [`PgBulkConnection::fill`].
-    pub async fn send_query(&mut self, sql: &str) -> Result<()> {
+    pub(crate) async fn send_query(&mut self, sql: &str) -> Result<()> {
         let sql = &(std::mem::take(&mut self.deferred) + sql);
         own_statement_counts::record_statement(&self.name);
         self.is_modified |= pool::changes_session(sql);
@@ -205,7 +205,7 @@ impl PgBulkConnection {
 
     /// Starts a SELECT whose rows [`PgBulkConnection::fill`] returns in the binary COPY format. With
     /// `commits`, the same round trip ends the transaction.
-    pub async fn send_select(
+    pub(crate) async fn send_select(
         &mut self,
         select: &str,
         formats: &[u16],
@@ -226,7 +226,11 @@ impl PgBulkConnection {
 
     /// Opens a portal for a SELECT. [`PgBulkConnection::request_rows`] requests its rows, and
     /// [`PgBulkConnection::fill`] returns them in the COPY format, which is binary with `formats`.
-    pub async fn open_portal(&mut self, select: &str, formats: Option<&[u16]>) -> Result<()> {
+    pub(crate) async fn open_portal(
+        &mut self,
+        select: &str,
+        formats: Option<&[u16]>,
+    ) -> Result<()> {
         if !self.deferred.is_empty() {
             self.run("").await?;
         }
@@ -247,12 +251,12 @@ impl PgBulkConnection {
     }
 
     /// Requests the next `rows` rows from the portal, or all remaining rows for 0.
-    pub async fn request_rows(&mut self, rows: u32) -> Result<()> {
+    pub(crate) async fn request_rows(&mut self, rows: u32) -> Result<()> {
         self.send(&portal_fetch::execute_and_flush(rows)).await
     }
 
     /// Returns the measured network round-trip time.
-    pub fn round_trip(&self) -> Duration {
+    pub(crate) fn round_trip(&self) -> Duration {
         self.round_trip.unwrap_or_default()
     }
 
@@ -263,7 +267,7 @@ impl PgBulkConnection {
 
     /// Passes chunks of row data to the callback until it returns `true`, the portal is suspended
     /// or the statement ends.
-    pub async fn fill(
+    pub(crate) async fn fill(
         &mut self,
         mut take: impl FnMut(&[u8]) -> Result<bool>,
     ) -> Result<FillStatus> {
@@ -363,7 +367,7 @@ impl PgBulkConnection {
     }
 
     /// Returns the connection to the pool. Every statement must have been read to its end.
-    pub fn return_to_pool(mut self) {
+    pub(crate) fn return_to_pool(mut self) {
         self.watch = SessionWatch::default();
         self.deferred.clear();
         self.set_read_deadline(limits::TRANSFER_DEADLINE_MS);

@@ -16,7 +16,10 @@ use crate::connection::version::Feature;
 
 /// Returns the server-side checksum of the requested key ranges, or `None` if it is unavailable.
 /// Implements `Connector::fold`.
-pub async fn compute_checksum(host: &PgEndpoint, request: &ReadRequest) -> Result<Option<Digest>> {
+pub(crate) async fn compute_checksum(
+    host: &PgEndpoint,
+    request: &ReadRequest,
+) -> Result<Option<Digest>> {
     if request.table.copied_columns().next().is_none() {
         return Ok(None);
     }

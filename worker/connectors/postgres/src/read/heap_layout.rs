@@ -21,7 +21,7 @@ const READS_PER_PAGE_MAX: u32 = 2;
 const PAGE_COUNT: &str = "pg_relation_size(c.oid) / current_setting('block_size')::int8";
 
 /// Implements `Connector::heap_layout` with one query.
-pub async fn inspect_heap(
+pub(crate) async fn inspect_heap(
     session: &mut PgSession,
     host: &PgEndpoint,
     table: &InspectedTable,
@@ -67,7 +67,7 @@ pub async fn inspect_heap(
 }
 
 /// Returns a FROM item for the rows of about `pages` random pages of the table.
-pub fn page_sample(host: &PgEndpoint, table: &TableSchema, pages: u32) -> String {
+pub(crate) fn page_sample(host: &PgEndpoint, table: &TableSchema, pages: u32) -> String {
     let only = match table.member {
         Some(PartitionRole::Root) => "",
         _ if table.is_hypertable() => "",
@@ -84,7 +84,7 @@ pub fn page_sample(host: &PgEndpoint, table: &TableSchema, pages: u32) -> String
 /// Returns a FROM item for `columns` of the rows on `pages` evenly spaced pages. If the key follows
 /// the heap order, its quantiles are nearly exact, whereas random pages give ranges of up to three
 /// times the mean size. The table must have its own storage and allow TID range scans.
-pub fn evenly_spaced_sample(
+pub(crate) fn evenly_spaced_sample(
     host: &PgEndpoint,
     table: &TableSchema,
     columns: &[String],
@@ -121,13 +121,13 @@ fn regclass(host: &PgEndpoint, table: &TableSchema) -> String {
 
 /// The check that follows a read with [`RangeKind::FilePages`]. A table does not return to an earlier
 /// file, so the check needs neither the read's transaction nor its lock.
-pub struct RewriteCheck {
+pub(crate) struct RewriteCheck {
     pub query: String,
     error: Error,
 }
 
 impl RewriteCheck {
-    pub fn for_request(host: &PgEndpoint, request: &ReadRequest) -> Option<RewriteCheck> {
+    pub(crate) fn for_request(host: &PgEndpoint, request: &ReadRequest) -> Option<RewriteCheck> {
         let RangeKind::FilePages(file) = request.key.kind else {
             return None;
         };
@@ -142,7 +142,7 @@ impl RewriteCheck {
     }
 
     /// Fails unless `row`, the result of the query, shows that the table has its planned file.
-    pub fn evaluate(self, row: &[Option<String>]) -> Result<()> {
+    pub(crate) fn evaluate(self, row: &[Option<String>]) -> Result<()> {
         match row {
             [Some(is_same)] if is_same == "true" => Ok(()),
             _ => Err(self.error),

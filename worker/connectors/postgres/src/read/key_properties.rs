@@ -12,7 +12,7 @@ use crate::connection::version::Feature;
 const CORRELATION_MIN: f64 = 0.9;
 
 /// Implements `Connector::key_properties`.
-pub async fn read(host: &PgEndpoint, table: &TableSchema) -> Result<KeyProperties> {
+pub(crate) async fn read(host: &PgEndpoint, table: &TableSchema) -> Result<KeyProperties> {
     let mut session = host.open(Role::Source, PgPurpose::Read).await?;
     let sql = properties_query(
         host,

@@ -19,7 +19,7 @@ const SAMPLE_PAGES_MIN: u32 = 256;
 const SAMPLE_PAGES_MAX: u32 = 16_384;
 
 /// Returns about `buckets - 1` ascending key bounds, or no bounds if the table has no usable key.
-pub async fn sample_key_bounds(
+pub(crate) async fn sample_key_bounds(
     session: &mut PgSession,
     host: &PgEndpoint,
     table: &TableSchema,
@@ -85,7 +85,7 @@ async fn query_quantiles(
 /// Splits a table that is not being modified into equal `ctid` ranges, which need no key and are
 /// read sequentially. Returns no bounds before PostgreSQL 14, which would scan the whole table for
 /// each range.
-pub async fn ctid_bounds(
+pub(crate) async fn ctid_bounds(
     session: &mut PgSession,
     host: &PgEndpoint,
     table: &TableSchema,

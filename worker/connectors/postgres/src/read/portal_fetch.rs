@@ -12,17 +12,17 @@ use crate::connection::copy_format::binary_copy;
 use crate::connection::copy_format::text_copy::escape;
 
 /// The Sync message, which ends any current statement. The server always responds to it.
-pub const SYNC: [u8; 5] = [b'S', 0, 0, 0, 4];
+pub(super) const SYNC: [u8; 5] = [b'S', 0, 0, 0, 4];
 
 /// The protocol's code for the binary format. That of the text format is 0.
-pub const BINARY_FORMAT: u16 = 1;
+pub(crate) const BINARY_FORMAT: u16 = 1;
 
 /// Size of the largest integer field in a DataRow message. With this many bytes available, decoding
 /// always makes progress.
-pub const LENGTH_FIELD_BYTES: usize = 4;
+pub(crate) const LENGTH_FIELD_BYTES: usize = 4;
 
 /// The state of an open portal whose rows are converted to the COPY format.
-pub struct Portal {
+pub(super) struct Portal {
     binary: bool,
     /// True once the binary COPY header has been emitted.
     header_written: bool,
@@ -43,7 +43,7 @@ struct DataRowProgress {
 }
 
 impl Portal {
-    pub fn new(binary: bool) -> Portal {
+    pub(super) fn new(binary: bool) -> Portal {
         Portal {
             binary,
             header_written: false,
@@ -53,14 +53,14 @@ impl Portal {
     }
 
     /// Returns whether the remaining DataRow messages need no conversion.
-    pub fn has_copy_format(&self) -> bool {
+    pub(crate) fn has_copy_format(&self) -> bool {
         self.header_written
     }
 
     /// Converts a DataRow message, or its next chunk, to the COPY format, replacing the contents of
     /// `out`. Returns the number of input bytes consumed, which excludes an incomplete length field
     /// and anything after the row.
-    pub fn convert_row(&mut self, chunk: &[u8], out: &mut Vec<u8>) -> usize {
+    pub(crate) fn convert_row(&mut self, chunk: &[u8], out: &mut Vec<u8>) -> usize {
         out.clear();
         if !self.binary {
             let mut rest = chunk;
@@ -75,7 +75,7 @@ impl Portal {
         chunk.len()
     }
 
-    pub fn is_between_rows(&self) -> bool {
+    pub(crate) fn is_between_rows(&self) -> bool {
         self.row.is_none()
     }
 
@@ -122,7 +122,7 @@ impl Portal {
     }
 
     /// Returns the COPY trailer, which is empty in the text format.
-    pub fn into_trailer(self) -> Vec<u8> {
+    pub(crate) fn into_trailer(self) -> Vec<u8> {
         let mut out = Vec::new();
         if self.header_written {
             binary_copy::write_trailer(&mut out);
@@ -133,7 +133,7 @@ impl Portal {
 
 /// Returns the code of the cheapest format that yields a column's binary form. A string has the same
 /// bytes in both formats, but the server allocates a kilobyte for each binary value.
-pub fn result_format(column: &Column) -> u16 {
+pub(crate) fn result_format(column: &Column) -> u16 {
     let name = column.native_type.as_str();
     let name = name.trim_end_matches(|c: char| c.is_ascii_digit() || c == '(' || c == ')');
     u16::from(!matches!(name, "text" | "character" | "character varying"))
@@ -141,7 +141,7 @@ pub fn result_format(column: &Column) -> u16 {
 
 /// Returns the Parse and Bind messages that open the unnamed portal. Without `formats`, all columns
 /// are text.
-pub fn parse_and_bind(select: &str, formats: &[u16]) -> Vec<u8> {
+pub(crate) fn parse_and_bind(select: &str, formats: &[u16]) -> Vec<u8> {
     let mut out = Vec::with_capacity(select.len() + 32);
     let parse = [&b"\0"[..], select.as_bytes(), b"\0\0\0"].concat();
     write_message(b'P', &parse, &mut out);
@@ -154,7 +154,7 @@ pub fn parse_and_bind(select: &str, formats: &[u16]) -> Vec<u8> {
 }
 
 /// Returns the messages that run a statement to its end.
-pub fn parse_and_execute(sql: &str, formats: &[u16]) -> Vec<u8> {
+pub(crate) fn parse_and_execute(sql: &str, formats: &[u16]) -> Vec<u8> {
     let mut out = parse_and_bind(sql, formats);
     write_message(b'E', &[0; 5], &mut out);
     out
@@ -162,7 +162,7 @@ pub fn parse_and_execute(sql: &str, formats: &[u16]) -> Vec<u8> {
 
 /// Returns the Execute and Flush messages that request the next `rows` rows, or all remaining rows
 /// for 0.
-pub fn execute_and_flush(rows: u32) -> Vec<u8> {
+pub(crate) fn execute_and_flush(rows: u32) -> Vec<u8> {
     let mut out = Vec::with_capacity(16);
     let [a, b, c, d] = rows.to_be_bytes();
     write_message(b'E', &[0, a, b, c, d], &mut out);

@@ -10,7 +10,7 @@ use crate::connection::quote::{ident, idents};
 
 /// Returns the condition for a range of `relation`, which is the text that follows FROM, or `None`
 /// for an unbounded range. A bound may cover only a prefix of `key`.
-pub fn range_condition(relation: &str, key: &RangeKey, range: &KeyRange) -> Option<String> {
+pub(crate) fn range_condition(relation: &str, key: &RangeKey, range: &KeyRange) -> Option<String> {
     if let Some(condition) = slice_condition(key, range) {
         return Some(condition);
     }

@@ -56,7 +56,7 @@ const EXPORT_IF_IDLE_QUERY: &str = "SELECT pg_catalog.pg_export_snapshot() FROM 
     pg_catalog.txid_snapshot_xmax(s)";
 
 /// A snapshot and the session that keeps it alive.
-pub struct PostgresSnapshot {
+pub(crate) struct PostgresSnapshot {
     host: PgEndpoint,
     /// The identifier for imports, or `None` if the holding session must read.
     id: Option<String>,
@@ -64,7 +64,7 @@ pub struct PostgresSnapshot {
     version: ServerVersion,
 }
 
-pub async fn open_snapshot(
+pub(crate) async fn open_snapshot(
     host: &PgEndpoint,
     request: &SnapshotRequest,
 ) -> Result<PostgresSnapshot> {

@@ -40,7 +40,9 @@ const FOREIGN_CHILD: &str = "(SELECT c.relname::text FROM pg_catalog.pg_inherits
 const REPLAY_LSN: &str = "CASE WHEN pg_catalog.pg_is_in_recovery() THEN ' ' || \
                         pg_catalog.pg_last_wal_replay_lsn()::text ELSE '' END";
 
-pub async fn read_write_marker(session: &mut PgSession) -> Result<Option<WriteCounters>, PgError> {
+pub(crate) async fn read_write_marker(
+    session: &mut PgSession,
+) -> Result<Option<WriteCounters>, PgError> {
     let sql = format!(
         "SELECT pg_catalog.pg_current_snapshot()::text, {SERVER_RUN}, {FOREIGN_CHILD}, {REPLAY_LSN}"
     );
@@ -61,7 +63,7 @@ pub async fn read_write_marker(session: &mut PgSession) -> Result<Option<WriteCo
 }
 
 /// Writes a logical decoding message to the WAL in its own transaction, and returns its LSN.
-pub async fn emit_wal_message(session: &mut PgSession) -> Result<Option<String>, PgError> {
+pub(crate) async fn emit_wal_message(session: &mut PgSession) -> Result<Option<String>, PgError> {
     let sql = format!(
         "SELECT pg_catalog.pg_logical_emit_message(true, 'sterna', 'end')::text, \
          pg_catalog.txid_current()::text, {SERVER_RUN}"

@@ -12,12 +12,12 @@ use crate::connection::session::{PgEndpoint, PgSession};
 const CURRENT_NAMES: &str = "(pg_catalog.pg_identify_object_as_address(\
     'pg_catalog.pg_class'::regclass, a.attrelid, a.attnum)).object_names";
 
-pub fn qualified_name(host: &PgEndpoint, table: &TableSchema) -> String {
+pub(crate) fn qualified_name(host: &PgEndpoint, table: &TableSchema) -> String {
     qualified(host.schema_of(table.schema.as_deref()), &table.name)
 }
 
 /// Returns a subquery for the OID that the table's name has in the snapshot.
-pub fn snapshot_oid(host: &PgEndpoint, table: &TableSchema) -> String {
+pub(crate) fn snapshot_oid(host: &PgEndpoint, table: &TableSchema) -> String {
     format!(
         "(SELECT r.oid FROM pg_catalog.pg_class r JOIN pg_catalog.pg_namespace n ON n.oid = \
          r.relnamespace WHERE n.nspname = {} AND r.relname = {})",
@@ -28,7 +28,7 @@ pub fn snapshot_oid(host: &PgEndpoint, table: &TableSchema) -> String {
 
 /// Returns the condition that each copied column of `current` is the snapshot's column at the same
 /// position of `planned`. It raises an error if a column does not exist.
-pub fn same_columns_condition(
+pub(crate) fn same_columns_condition(
     host: &PgEndpoint,
     planned: &TableSchema,
     current: &TableSchema,
@@ -50,7 +50,7 @@ pub fn same_columns_condition(
 
 /// Returns the request with the current names of the snapshot's table and columns. Returns `None` if
 /// nothing was renamed, a column was dropped, or a condition may contain the old names.
-pub async fn with_current_names(
+pub(crate) async fn with_current_names(
     session: &mut PgSession,
     host: &PgEndpoint,
     request: &ReadRequest,

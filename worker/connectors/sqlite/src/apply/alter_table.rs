@@ -16,7 +16,7 @@ use crate::connection::session::{SqliteSession, args, cell, quote};
 use crate::ddl::column_and_key_clauses::column_clause;
 
 /// Returns the statements that the target still needs.
-pub async fn alteration_sql(
+pub(super) async fn alteration_sql(
     session: &mut SqliteSession,
     alteration: &SchemaAlteration,
 ) -> Result<Vec<String>> {
@@ -42,7 +42,7 @@ pub async fn alteration_sql(
 }
 
 /// Returns an empty list if the table does not exist.
-pub async fn column_names(session: &mut SqliteSession, table: &str) -> Result<Vec<String>> {
+pub(super) async fn column_names(session: &mut SqliteSession, table: &str) -> Result<Vec<String>> {
     pragma_names(session, "table_xinfo", table).await
 }
 

@@ -24,7 +24,7 @@ use connector_base::shared::fault_injection;
 use connector_base::shared::recovery::row_updates::{self, PendingInserts};
 use connector_base::{ApplierRequest, Error, Result, Role, TableSwap, TargetApplier};
 
-pub use super::reload_table_swap::{drop_staging_tables, use_staging_tables};
+pub(crate) use super::reload_table_swap::{drop_staging_tables, use_staging_tables};
 use super::table_applier::SqliteTableApplier;
 use super::update_target::SqliteUpdateTarget;
 use super::{alter_table, foreign_key_row_lookup, reload_table_swap};
@@ -34,7 +34,10 @@ use crate::ddl::schema_tasks::create_table_sql;
 use crate::load::{metadata_tables, time_notation, trigger_suppression};
 
 /// Opens an applier session without modifying the database.
-pub async fn open_applier(path: &Path, mut work: ApplierRequest) -> Result<Box<dyn TargetApplier>> {
+pub(crate) async fn open_applier(
+    path: &Path,
+    mut work: ApplierRequest,
+) -> Result<Box<dyn TargetApplier>> {
     let mut session = SqliteSession::open(path, Role::Target, OpenMode::Write, 2).await?;
     for table in &mut work.tables {
         time_notation::sample(&mut session, table).await?;

@@ -13,7 +13,7 @@ use crate::load::batch_insert::BatchInserter;
 use crate::read::row_decoder::SqliteRowDecoder;
 
 /// Returns the target rows that match `search`, up to its limit.
-pub async fn lookup_rows(
+pub(crate) async fn lookup_rows(
     session: &mut SqliteSession,
     tables: &[TablePlan],
     search: &RowSearch,

@@ -15,7 +15,7 @@ use crate::connection::session::{SqliteSession, args, cell, quote};
 use crate::ddl::{schema_tasks, target_only};
 
 /// Redirects the plans in `tables` to the staging tables of `reload`.
-pub fn use_staging_tables(tables: &mut [TablePlan], reload: &ReloadSpec) {
+pub(crate) fn use_staging_tables(tables: &mut [TablePlan], reload: &ReloadSpec) {
     for plan in tables {
         let name = format!("{}_{}", reload.place, plan.target.name);
         plan.source.native_ddl =
@@ -42,14 +42,14 @@ fn rename_in_create(sql: &str, name: &str) -> String {
 }
 
 /// A missing staging table means that the swap already happened.
-pub async fn is_pending(session: &mut SqliteSession, swap: &TableSwap) -> Result<bool> {
+pub(super) async fn is_pending(session: &mut SqliteSession, swap: &TableSwap) -> Result<bool> {
     let sql = "SELECT count(*) FROM sqlite_master WHERE type = 'table' AND name = ?";
     let name = &swap.beside.target.name;
     Ok(session.query_i64(sql, args([name])).await? == Some(1))
 }
 
 /// Swaps the tables within the open transaction. `plans` lists all tables of the job.
-pub async fn swap_tables(
+pub(super) async fn swap_tables(
     session: &mut SqliteSession,
     tables: &[TableSwap],
     plans: &[TablePlan],
@@ -128,7 +128,7 @@ async fn free_index_name(
 }
 
 /// Drops all staging tables whose names start with the given prefix.
-pub async fn drop_staging_tables(session: &mut SqliteSession, prefix: &str) -> Result<()> {
+pub(crate) async fn drop_staging_tables(session: &mut SqliteSession, prefix: &str) -> Result<()> {
     session.begin_write(limits::BEGIN_DEADLINE_MS).await?;
     let sql = format!(
         "SELECT name FROM sqlite_master WHERE type = 'table' AND substr(name, 1, {}) = ?",

@@ -27,7 +27,7 @@ const SCAN_PARAMETERS_MAX: usize = 32_766;
 const JOIN_COLUMNS_MAX: usize = 100;
 
 /// Inserts, updates, deletes and looks up the rows of one target table.
-pub struct SqliteTableApplier {
+pub(super) struct SqliteTableApplier {
     pub insert: BatchInserter,
     /// Indexes of the key columns among the copied columns, in key order.
     key: Vec<usize>,
@@ -60,12 +60,12 @@ fn native_cells(row: &rusqlite::Row<'_>, width: usize) -> rusqlite::Result<Owned
 }
 
 impl SqliteTableApplier {
-    pub fn new(plan: &TablePlan) -> SqliteTableApplier {
+    pub(super) fn new(plan: &TablePlan) -> SqliteTableApplier {
         SqliteTableApplier::with_target_only(plan, &[])
     }
 
     /// Returns a writer of rows that have the copied columns, followed by `target_only`.
-    pub fn with_target_only(plan: &TablePlan, target_only: &[String]) -> SqliteTableApplier {
+    pub(crate) fn with_target_only(plan: &TablePlan, target_only: &[String]) -> SqliteTableApplier {
         let insert = BatchInserter::with_target_only(plan, target_only);
         let copied = insert.column_names().count() - target_only.len();
         let names = insert.column_names().map(str::to_owned).collect();
@@ -98,11 +98,11 @@ impl SqliteTableApplier {
         }
     }
 
-    pub fn has_key(&self) -> bool {
+    pub(super) fn has_key(&self) -> bool {
         !self.key.is_empty()
     }
 
-    pub fn truncate_sql(&self) -> String {
+    pub(crate) fn truncate_sql(&self) -> String {
         format!(
             "DELETE FROM {}{}",
             quote(self.insert.table()),
@@ -110,7 +110,7 @@ impl SqliteTableApplier {
         )
     }
 
-    pub fn restrict(&mut self, scope: &RowPredicate) {
+    pub(super) fn restrict(&mut self, scope: &RowPredicate) {
         self.scope = format!(" AND {}", scope.sql(Some(&quote(self.insert.table()))));
     }
 
@@ -145,7 +145,11 @@ impl SqliteTableApplier {
     }
 
     /// Applies the updates of `changes`, each of which must match one row.
-    pub async fn update(&self, session: &mut SqliteSession, changes: &TableChanges) -> Result<()> {
+    pub(super) async fn update(
+        &self,
+        session: &mut SqliteSession,
+        changes: &TableChanges,
+    ) -> Result<()> {
         let (key, condition) = self.row_condition(self.copied);
         let positions = Vec::from_iter((0..self.copied).chain(key));
         let mut rows = Vec::new();
@@ -191,7 +195,7 @@ impl SqliteTableApplier {
     }
 
     /// Implements `UpdateTarget::find_rows` for this table.
-    pub async fn find_rows(
+    pub(crate) async fn find_rows(
         &self,
         session: &mut SqliteSession,
         keys: &[RowCells<'_>],
@@ -224,7 +228,7 @@ impl SqliteTableApplier {
     }
 
     /// Extracts the key cells from full rows.
-    pub fn extract_keys(&self, rows: &RowBatch) -> Result<RowBatch> {
+    pub(crate) fn extract_keys(&self, rows: &RowBatch) -> Result<RowBatch> {
         let mut keys = RowBatch::new(self.key.len());
         let cells: Vec<Option<&[u8]>> = rows.cells().collect();
         for row in cells.chunks(self.column_names.len().max(1)) {
@@ -240,7 +244,7 @@ impl SqliteTableApplier {
 
     /// Deletes rows by key or, in a keyless table, one matching row per entry. If `strict` is set,
     /// a missing row is an error.
-    pub async fn delete(
+    pub(super) async fn delete(
         &self,
         session: &mut SqliteSession,
         rows: &RowBatch,
@@ -431,7 +435,7 @@ impl SqliteTableApplier {
 
     /// Returns the first key in `keys` that exists on the target or, if the flag is false, the
     /// first that is missing.
-    pub async fn find_key(
+    pub(crate) async fn find_key(
         &self,
         session: &mut SqliteSession,
         keys: &RowBatch,
@@ -450,7 +454,11 @@ impl SqliteTableApplier {
         Ok(None)
     }
 
-    pub async fn row_exists(&self, session: &mut SqliteSession, key: &KeyCells) -> Result<bool> {
+    pub(crate) async fn row_exists(
+        &self,
+        session: &mut SqliteSession,
+        key: &KeyCells,
+    ) -> Result<bool> {
         let values = self.decode_key(key)?;
         let filter = self.key_condition(&values);
         let sql = format!(
@@ -461,7 +469,7 @@ impl SqliteTableApplier {
     }
 
     /// Builds the `UPDATE` statement and parameters for a partial update.
-    pub fn update_sql(&self, patch: &RowPatch) -> Result<(String, SqliteParams)> {
+    pub(crate) fn update_sql(&self, patch: &RowPatch) -> Result<(String, SqliteParams)> {
         let mut arguments = SqliteParams::default();
         let mut terms = Vec::new();
         for (index, cell) in &patch.cells {
@@ -481,7 +489,7 @@ impl SqliteTableApplier {
         Ok((sql, arguments))
     }
 
-    pub fn mismatch_error(&self, key: &KeyCells, why: &str) -> Error {
+    pub(super) fn mismatch_error(&self, key: &KeyCells, why: &str) -> Error {
         let values = self.decode_key(key).unwrap_or_default();
         let shown: Vec<String> = { self.key.iter().zip(&values) }
             .map(|(index, value)| {

@@ -24,7 +24,7 @@ use crate::connection::session::{SqliteSession, args, cell};
 const REPEATABLE_BYTES_MAX: usize = 2 * limits::APPLY_BUFFER_BYTES;
 
 /// The [`UpdateTarget`] for SQLite.
-pub struct SqliteUpdateTarget<'a> {
+pub(super) struct SqliteUpdateTarget<'a> {
     session: &'a mut SqliteSession,
     plans: &'a [TablePlan],
     appliers: &'a [SqliteTableApplier],
@@ -36,7 +36,7 @@ pub struct SqliteUpdateTarget<'a> {
 
 impl<'a> SqliteUpdateTarget<'a> {
     /// Fails if `batch` has a table that is not in `plans`.
-    pub async fn open(
+    pub(super) async fn open(
         session: &'a mut SqliteSession,
         plans: &'a [TablePlan],
         appliers: &'a [SqliteTableApplier],

@@ -46,7 +46,7 @@ async fn orphan_row_notes(
 }
 
 /// Describes the `count` rows of `table` that violate a foreign key to `parent`.
-pub fn describe_orphans(count: i64, table: &str, parent: &str) -> String {
+pub(crate) fn describe_orphans(count: i64, table: &str, parent: &str) -> String {
     match count {
         1 => format!("1 row of {table} has no parent row in {parent}"),
         _ => format!("{count} rows of {table} have no parent row in {parent}"),
@@ -54,7 +54,7 @@ pub fn describe_orphans(count: i64, table: &str, parent: &str) -> String {
 }
 
 /// Adapts the definitions of the tables that the job selects. Returns notes for the user.
-pub async fn adapt_tables(
+pub(crate) async fn adapt_tables(
     session: &mut SqliteSession,
     tables: &mut [TableSchema],
     spec: &JobSpec,
@@ -161,7 +161,7 @@ fn rowid_column(name: String) -> Column {
 
 /// Restores dynamic typing for columns that the table's rule does not use. Does nothing if the job
 /// has casts, which select columns by type.
-pub fn restore_dynamic_types(table: &mut TableSchema, spec: &JobSpec) {
+pub(crate) fn restore_dynamic_types(table: &mut TableSchema, spec: &JobSpec) {
     let rule = spec.rules.iter().find(|rule| rule.table == table.name);
     let Some(rule) = rule.filter(|_| !spec.has_type_casts()) else {
         return;
@@ -234,7 +234,7 @@ async fn demote_key_if_null(
 }
 
 /// Replaces the primary key with a unique index and returns a note for the user.
-pub fn demote_primary_key(table: &mut TableSchema) -> String {
+pub(crate) fn demote_primary_key(table: &mut TableSchema) -> String {
     let columns = std::mem::take(&mut table.primary_key);
     let note = format!(
         "the primary key of {} has NULL values: it becomes a unique index on the target",

@@ -10,7 +10,7 @@ use common::schema::CanonicalType;
 const FRACTION_MAX: usize = 6;
 
 /// Returns whether `text` is valid canonical text for the type, ignoring size limits.
-pub fn is_valid_text(canonical: &CanonicalType, text: &[u8]) -> bool {
+pub(crate) fn is_valid_text(canonical: &CanonicalType, text: &[u8]) -> bool {
     use CanonicalType as T;
     match canonical {
         T::Text { .. } | T::Enum { .. } | T::Set { .. } => std::str::from_utf8(text).is_ok(),
@@ -33,7 +33,7 @@ pub fn is_valid_text(canonical: &CanonicalType, text: &[u8]) -> bool {
 
 /// Checks a canonical cell against its type's length, precision or range. The error describes the
 /// violation.
-pub fn check_limits(canonical: &CanonicalType, cell: &[u8]) -> Result<(), String> {
+pub(crate) fn check_limits(canonical: &CanonicalType, cell: &[u8]) -> Result<(), String> {
     use CanonicalType as T;
     let over = |what: String| Err(format!("contains {what}"));
     match canonical {
@@ -128,7 +128,7 @@ fn significant_digits(decimal: &[u8]) -> (usize, usize) {
 }
 
 /// Returns whether two decimal strings are numerically equal.
-pub fn decimals_equal(a: &[u8], b: &[u8]) -> bool {
+pub(crate) fn decimals_equal(a: &[u8], b: &[u8]) -> bool {
     let plain = |text: &[u8]| -> (bool, Vec<u8>, Vec<u8>) {
         let digits = text.strip_prefix(b"-").unwrap_or(text);
         let mut halves = digits.splitn(2, |byte| *byte == b'.');
@@ -257,7 +257,7 @@ fn fraction_digits(text: &[u8]) -> usize {
 }
 
 /// Removes trailing zeros from the fractional seconds of a time.
-pub fn trim_fraction_zeros(cell: &[u8]) -> &[u8] {
+pub(crate) fn trim_fraction_zeros(cell: &[u8]) -> &[u8] {
     let Some(dot) = cell.iter().position(|byte| *byte == b'.') else {
         return cell;
     };

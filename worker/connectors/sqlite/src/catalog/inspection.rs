@@ -18,14 +18,16 @@ use crate::load::metadata_tables::is_internal_name;
 
 /// Name prefix of the indexes that SQLite creates automatically for `UNIQUE` and `PRIMARY KEY`
 /// constraints.
-pub const AUTO_INDEX_PREFIX: &str = "sqlite_autoindex_";
+pub(crate) const AUTO_INDEX_PREFIX: &str = "sqlite_autoindex_";
 
 /// The `CREATE` statements of tables and indexes, by object name.
-pub type CreateStatements = BTreeMap<String, String>;
+pub(crate) type CreateStatements = BTreeMap<String, String>;
 
 /// Reads all `CREATE` statements in one query, because each lookup by name would scan the whole
 /// catalog.
-pub async fn read_create_statements(session: &mut SqliteSession) -> Result<CreateStatements> {
+pub(crate) async fn read_create_statements(
+    session: &mut SqliteSession,
+) -> Result<CreateStatements> {
     let sql =
         "SELECT name, sql FROM sqlite_master WHERE type IN ('table', 'index') AND sql IS NOT NULL";
     let mut definitions = CreateStatements::new();
@@ -36,7 +38,7 @@ pub async fn read_create_statements(session: &mut SqliteSession) -> Result<Creat
 }
 
 /// Returns all ordinary tables, and the virtual tables that store rows, sorted by name.
-pub async fn read_tables(session: &mut SqliteSession) -> Result<Vec<TableSchema>> {
+pub(crate) async fn read_tables(session: &mut SqliteSession) -> Result<Vec<TableSchema>> {
     let definitions = read_create_statements(session).await?;
     let sql = "SELECT name, wr, strict, type = 'virtual' FROM pragma_table_list \
                WHERE schema = 'main' AND type IN ('table', 'virtual') ORDER BY name";
@@ -212,7 +214,7 @@ fn parse_default(text: &str) -> Option<ColumnDefault> {
 }
 
 /// Returns the table's secondary indexes, and whether its primary key has an index.
-pub async fn read_indexes(
+pub(crate) async fn read_indexes(
     session: &mut SqliteSession,
     table: &str,
     definitions: &CreateStatements,
@@ -321,7 +323,10 @@ fn resolve_parents(tables: &mut [TableSchema]) {
 }
 
 /// Returns the next `AUTOINCREMENT` value of `table`, or `None` if none has been assigned yet.
-pub async fn next_autoincrement(session: &mut SqliteSession, table: &str) -> Result<Option<u64>> {
+pub(crate) async fn next_autoincrement(
+    session: &mut SqliteSession,
+    table: &str,
+) -> Result<Option<u64>> {
     // An existing target table may lack the `AUTOINCREMENT` of its planned definition.
     let exists = "SELECT count(*) > 0 FROM pragma_table_info('sqlite_sequence')";
     if session.query_i64(exists, SqliteParams::default()).await? != Some(1) {

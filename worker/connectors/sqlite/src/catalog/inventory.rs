@@ -13,7 +13,7 @@ const OWN_TABLES: [&str; 7] = [
 ];
 
 /// Implements `Connector::enumerate`. Constraints are part of a table's statement.
-pub async fn enumerate(session: &mut SqliteSession) -> Result<Vec<CatalogEntry>> {
+pub(crate) async fn enumerate(session: &mut SqliteSession) -> Result<Vec<CatalogEntry>> {
     let sql = "SELECT type, name, name FROM pragma_table_list WHERE schema = 'main' UNION ALL \
                SELECT type, name, tbl_name FROM sqlite_master WHERE type NOT IN ('table', 'view') \
                ORDER BY 1, 2";

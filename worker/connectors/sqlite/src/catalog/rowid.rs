@@ -4,7 +4,7 @@ use common::schema::{Column, Engine, TableSchema};
 
 /// Returns the first of `rowid`, `_rowid_` and `oid` that no column shadows. Returns `None` if all
 /// are shadowed or the table is `WITHOUT ROWID`.
-pub fn rowid_name(table: &TableSchema) -> Option<String> {
+pub(crate) fn rowid_name(table: &TableSchema) -> Option<String> {
     if table.native_options.contains("WITHOUT ROWID") {
         return None;
     }
@@ -19,7 +19,7 @@ pub fn rowid_name(table: &TableSchema) -> Option<String> {
 
 /// Returns the rowid name unless the table has a different primary key. With such a key, `REPLACE`
 /// assigns a new rowid, so a row could be read in two ranges.
-pub fn stable_rowid_name(table: &TableSchema) -> Option<String> {
+pub(crate) fn stable_rowid_name(table: &TableSchema) -> Option<String> {
     let is_rowid = |name: &String| {
         Engine::Sqlite.dialect().is_row_number(table, name)
             || table.column(name).is_some_and(is_hidden_rowid)
@@ -28,6 +28,6 @@ pub fn stable_rowid_name(table: &TableSchema) -> Option<String> {
 }
 
 /// Returns whether `column` represents the implicit rowid rather than a declared column.
-pub fn is_hidden_rowid(column: &Column) -> bool {
+pub(crate) fn is_hidden_rowid(column: &Column) -> bool {
     Engine::Sqlite.dialect().is_hidden(column)
 }

@@ -21,7 +21,7 @@ use crate::load::metadata_tables::{is_internal_name, run_leased};
 
 /// Returns the schema objects in a valid creation order, and a note for each object that is not
 /// migrated. `chosen` lists the tables that the job copies.
-pub async fn read_objects(
+pub(crate) async fn read_objects(
     session: &mut SqliteSession,
     chosen: &[&str],
 ) -> Result<(Vec<SchemaObject>, Notes)> {
@@ -69,7 +69,7 @@ pub async fn read_objects(
 
 /// Returns the nonzero `user_version` and `application_id` values from the database header as
 /// schema objects.
-pub async fn read_header_pragmas(session: &mut SqliteSession) -> Result<Vec<SchemaObject>> {
+pub(crate) async fn read_header_pragmas(session: &mut SqliteSession) -> Result<Vec<SchemaObject>> {
     let mut objects = Vec::new();
     for pragma in ["user_version", "application_id"] {
         let sql = format!("PRAGMA {pragma}");
@@ -92,7 +92,7 @@ pub async fn read_header_pragmas(session: &mut SqliteSession) -> Result<Vec<Sche
 /// Creates the job's schema objects. An existing object with a different definition is replaced
 /// only in `recreate` mode. The task is atomic, so such an object cannot come from an earlier
 /// attempt.
-pub async fn create_objects(session: &mut SqliteSession, work: &DdlRequest) -> Result<()> {
+pub(crate) async fn create_objects(session: &mut SqliteSession, work: &DdlRequest) -> Result<()> {
     let existing = read_catalog_entries(session).await?;
     let own = read_header_pragmas(session).await?;
     let is_set = |pragma: &SchemaObject| {
@@ -128,7 +128,7 @@ pub async fn create_objects(session: &mut SqliteSession, work: &DdlRequest) -> R
 
 /// Fails with a list of the target objects that conflict with the job's objects. Runs before
 /// anything is created.
-pub async fn check_object_conflicts(
+pub(crate) async fn check_object_conflicts(
     session: &mut SqliteSession,
     spec: &JobSpec,
     objects: &[SchemaObject],

@@ -29,7 +29,7 @@ const SCAN_BYTES_MAX: usize = 8 << 20;
 
 /// Sets the canonical type of each column of `table` from sampled values. Returns notes for the
 /// user.
-pub async fn infer_types(
+pub(crate) async fn infer_types(
     session: &mut SqliteSession,
     table: &mut TableSchema,
 ) -> Result<Vec<String>> {
@@ -42,7 +42,7 @@ pub async fn infer_types(
 
 /// Infers column types from the rows that `show` passes to its callback. Each row must have one
 /// value per table column. Returns notes for the user.
-pub fn infer_types_from_rows(
+pub(crate) fn infer_types_from_rows(
     table: &mut TableSchema,
     show: impl FnOnce(&mut dyn FnMut(&dyn SqliteRowAccess)),
 ) -> Vec<String> {

@@ -9,7 +9,7 @@ const PRECISION_MAX: u32 = 1_000;
 /// A column's type affinity, which determines how SQLite converts values stored in it. See
 /// <https://www.sqlite.org/datatype3.html>.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Affinity {
+pub(crate) enum Affinity {
     Integer,
     Real,
     Numeric,
@@ -19,7 +19,7 @@ pub enum Affinity {
 }
 
 impl Affinity {
-    pub fn from_declared(declared: &str) -> Affinity {
+    pub(crate) fn from_declared(declared: &str) -> Affinity {
         let upper = declared.to_ascii_uppercase();
         let has = |words: &[&str]| words.iter().any(|word| upper.contains(word));
         if has(&["INT"]) {
@@ -39,14 +39,14 @@ impl Affinity {
 
     /// Returns whether SQLite converts numeric text to a number, so that the column cannot hold
     /// both `1` and `'1'`.
-    pub fn is_numeric(self) -> bool {
+    pub(crate) fn is_numeric(self) -> bool {
         matches!(self, Affinity::Integer | Affinity::Real | Affinity::Numeric)
     }
 }
 
 /// Returns the canonical type that a declared type suggests. SQLite does not enforce it, so type
 /// inference also examines the stored values.
-pub fn canonical_type(declared: &str) -> CanonicalType {
+pub(crate) fn canonical_type(declared: &str) -> CanonicalType {
     let (name, params, unsigned) = parse_declared_type(declared);
     let first = params.first().copied();
     let fraction = first.unwrap_or(6).min(6) as u8;

@@ -12,7 +12,7 @@ use crate::connection::value_types::{SqliteValue, SqliteValueRef};
 
 /// Appends a non-NULL value as a storage class tag and a payload, the cell format of
 /// [`CanonicalType::Any`].
-pub fn write_tagged(stored: SqliteValueRef<'_>, out: &mut Vec<u8>) {
+pub(crate) fn write_tagged(stored: SqliteValueRef<'_>, out: &mut Vec<u8>) {
     match stored {
         SqliteValueRef::Null => debug_assert!(false, "NULL cannot be encoded as a tagged cell"),
         SqliteValueRef::Int(int) => {
@@ -35,7 +35,7 @@ pub fn write_tagged(stored: SqliteValueRef<'_>, out: &mut Vec<u8>) {
 }
 
 /// Decodes a cell written by [`write_tagged`].
-pub fn read_tagged(cell: &[u8]) -> Result<SqliteValueRef<'_>, String> {
+pub(crate) fn read_tagged(cell: &[u8]) -> Result<SqliteValueRef<'_>, String> {
     let (class, payload) = cell
         .split_first()
         .ok_or("the cell has no storage class tag")?;
@@ -56,7 +56,7 @@ pub fn read_tagged(cell: &[u8]) -> Result<SqliteValueRef<'_>, String> {
 
 /// Appends the canonical text of a non-NULL value from a column with `affinity`. Fails if the value
 /// is not of the given type.
-pub fn write_canonical(
+pub(crate) fn write_canonical(
     canonical: &CanonicalType,
     affinity: Affinity,
     stored: SqliteValueRef<'_>,
@@ -122,7 +122,7 @@ pub fn write_canonical(
 }
 
 /// Returns the bytes of a value, or the exact text of a number.
-pub fn value_bytes(stored: SqliteValueRef<'_>) -> Cow<'_, [u8]> {
+pub(crate) fn value_bytes(stored: SqliteValueRef<'_>) -> Cow<'_, [u8]> {
     match stored {
         SqliteValueRef::Null => Cow::default(),
         SqliteValueRef::Int(int) => int.to_string().into_bytes().into(),
@@ -171,7 +171,7 @@ fn float_text(real: f64) -> String {
 
 /// Returns a SQL expression that converts the quoted `column` to the given type, or `None` if the
 /// type accepts any value.
-pub fn cast_expression(canonical: &CanonicalType, column: &str) -> Option<String> {
+pub(crate) fn cast_expression(canonical: &CanonicalType, column: &str) -> Option<String> {
     use CanonicalType as T;
     let class = match canonical {
         T::Any => return None,
@@ -189,7 +189,7 @@ pub fn cast_expression(canonical: &CanonicalType, column: &str) -> Option<String
 }
 
 /// Formats the start of a value in parentheses, so that an error message can identify it.
-pub fn excerpt(stored: SqliteValueRef<'_>) -> String {
+pub(crate) fn excerpt(stored: SqliteValueRef<'_>) -> String {
     match stored {
         SqliteValueRef::Int(int) => format!(" ({int})"),
         SqliteValueRef::Real(real) => format!(" ({real:?})"),
@@ -207,7 +207,7 @@ pub fn excerpt(stored: SqliteValueRef<'_>) -> String {
 }
 
 /// Formats the start of a value for an error message, without parentheses.
-pub fn excerpt_value(value: &SqliteValue) -> String {
+pub(crate) fn excerpt_value(value: &SqliteValue) -> String {
     match value {
         SqliteValue::Null => "NULL".to_owned(),
         value => excerpt(value.as_value_ref())
@@ -218,7 +218,7 @@ pub fn excerpt_value(value: &SqliteValue) -> String {
 
 /// Converts a canonical cell to the value to store in a column with `affinity`. Fails if SQLite
 /// would alter the value.
-pub fn read_canonical<'c>(
+pub(crate) fn read_canonical<'c>(
     canonical: &CanonicalType,
     affinity: Affinity,
     cell: &'c [u8],

@@ -12,7 +12,7 @@ struct SqliteValueFormat {
     affinity: Affinity,
 }
 
-pub fn column_value_format(column: &Column, _: &[SchemaObject]) -> Box<dyn ValueFormat> {
+pub(crate) fn column_value_format(column: &Column, _: &[SchemaObject]) -> Box<dyn ValueFormat> {
     Box::new(SqliteValueFormat {
         canonical: column.canonical.clone(),
         affinity: Affinity::from_declared(&column.native_type),

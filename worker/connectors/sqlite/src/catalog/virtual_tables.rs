@@ -15,11 +15,11 @@ use crate::connection::session::{SqliteSession, args, cell, quote};
 use crate::ddl::column_and_key_clauses::drop_statement;
 
 /// The schema object kind of a virtual table.
-pub const VIRTUAL_TABLE_KIND: &str = "virtual table";
+pub(crate) const VIRTUAL_TABLE_KIND: &str = "virtual table";
 /// The normalized prefix of a virtual table's statement in the catalog.
 const CREATE_PREFIX: &str = "CREATE VIRTUAL TABLE ";
 /// Modules whose tables store rows, unless an option such as `content=` changes that.
-pub const ROW_STORING_MODULES: [&str; 5] = ["fts3", "fts4", "fts5", "rtree", "rtree_i32"];
+pub(crate) const ROW_STORING_MODULES: [&str; 5] = ["fts3", "fts4", "fts5", "rtree", "rtree_i32"];
 
 /// The kind of data in a virtual table, which determines how it is migrated.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,14 +34,14 @@ enum VirtualContent {
 }
 
 /// Returns whether `table` is a virtual table.
-pub fn is_virtual(table: &TableSchema) -> bool {
+pub(crate) fn is_virtual(table: &TableSchema) -> bool {
     let create = table.native_ddl.as_deref();
     create.is_some_and(|create| create.starts_with(CREATE_PREFIX))
 }
 
 /// Returns whether the virtual table defined by `create` stores rows and is therefore copied as a
 /// table.
-pub fn stores_rows(create: &str) -> bool {
+pub(crate) fn stores_rows(create: &str) -> bool {
     parse_module(create)
         .is_some_and(|(module, options)| classify_content(&module, options) == VirtualContent::Rows)
 }
@@ -94,7 +94,7 @@ fn module_option(options: &str, name: &str) -> Option<String> {
 
 /// Returns the virtual tables that are recreated from their statements, and a note for each one
 /// that is not migrated. `chosen` lists the tables that the job copies.
-pub async fn read_virtual_objects(
+pub(crate) async fn read_virtual_objects(
     session: &mut SqliteSession,
     chosen: &[&str],
 ) -> Result<(Vec<SchemaObject>, Notes)> {

@@ -15,32 +15,32 @@ use super::replace_conflict_capture::{UniqueConflict, unique_conflicts};
 use crate::catalog::rowid::rowid_name;
 use crate::connection::session::{SqliteSession, quote};
 
-pub const CHANGES_TABLE: &str = "sterna_changes";
-pub const JOBS_TABLE: &str = "sterna_log";
+pub(crate) const CHANGES_TABLE: &str = "sterna_changes";
+pub(crate) const JOBS_TABLE: &str = "sterna_log";
 /// An unindexed table with one high rowid per job. `VACUUM` renumbers the rows of such tables from
 /// 1, which makes it detectable.
-pub const VACUUM_SENTINEL: &str = "sterna_numbered";
-pub const SENTINEL_ROWID_BASE: u32 = 1_000_000;
+pub(crate) const VACUUM_SENTINEL: &str = "sterna_numbered";
+pub(crate) const SENTINEL_ROWID_BASE: u32 = 1_000_000;
 
 /// Operation code for an inserted row.
-pub const OP_INSERT: i64 = 1;
+pub(crate) const OP_INSERT: i64 = 1;
 /// Operation code for an update that left the key unchanged.
-pub const OP_UPDATE: i64 = 2;
+pub(crate) const OP_UPDATE: i64 = 2;
 /// Operation code for a deleted row.
-pub const OP_DELETE: i64 = 3;
+pub(crate) const OP_DELETE: i64 = 3;
 /// Operation code for an existing row that conflicted with a new row and that `REPLACE` may have
 /// deleted.
-pub const OP_CONFLICT: i64 = 4;
+pub(crate) const OP_CONFLICT: i64 = 4;
 
 /// The time of a delete entry whose row continues in the next entry.
-pub const MOVED_AT: &str = "0";
+pub(crate) const MOVED_AT: &str = "0";
 
 /// An expression for the Unix time in milliseconds that works in every SQLite version.
 const NOW_MS_SQL: &str = "CAST((julianday('now') - 2440587.5) * 86400000 AS INTEGER)";
 
 /// The columns that identify a row in the change table. Their values are logged first.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum CaptureKey {
+pub(super) enum CaptureKey {
     /// The source names of the key columns.
     Columns(Vec<String>),
     /// The name under which the rowid is accessible.
@@ -49,7 +49,7 @@ pub enum CaptureKey {
 
 /// The columns that the CDC triggers log for one table.
 #[derive(Clone, Debug)]
-pub struct TableCapture {
+pub(super) struct TableCapture {
     pub table: TableSchema,
     pub ident: CaptureKey,
     /// Columns logged after the key: either all copied columns or none.
@@ -59,7 +59,7 @@ pub struct TableCapture {
 impl TableCapture {
     /// Chooses the columns to log. Returns `None` if the table has neither a key nor an accessible
     /// rowid.
-    pub fn new(plan: &TablePlan) -> Option<TableCapture> {
+    pub(super) fn new(plan: &TablePlan) -> Option<TableCapture> {
         let table = plan.source.clone();
         let all_columns = || -> Vec<String> {
             let columns = table.copied_columns();
@@ -87,7 +87,7 @@ impl TableCapture {
     }
 
     /// Returns the names of the logged columns, in change table order.
-    pub fn logged_columns(&self) -> Vec<&str> {
+    pub(crate) fn logged_columns(&self) -> Vec<&str> {
         let ident: Vec<&str> = match &self.ident {
             CaptureKey::Columns(key) => key.iter().map(String::as_str).collect(),
             CaptureKey::Rowid(rowid) => vec![rowid],
@@ -96,12 +96,12 @@ impl TableCapture {
         ident.into_iter().chain(image).collect()
     }
 
-    pub fn is_keyless(&self) -> bool {
+    pub(crate) fn is_keyless(&self) -> bool {
         matches!(self.ident, CaptureKey::Rowid(_))
     }
 
     /// Returns the `CREATE TRIGGER` statements for table number `no` and job number `job`.
-    pub async fn trigger_sql(
+    pub(crate) async fn trigger_sql(
         &self,
         session: &mut SqliteSession,
         uid: &str,
@@ -216,7 +216,7 @@ impl TableCapture {
 }
 
 /// Returns the name prefix of a job's capture triggers.
-pub fn trigger_prefix(uid: &str) -> String {
+pub(crate) fn trigger_prefix(uid: &str) -> String {
     format!("sterna_{uid}_")
 }
 

@@ -50,7 +50,7 @@ const PURGE_BATCHES_MAX: u32 = 8;
 const PURGE_LOCK_WAIT_MS: u64 = 20;
 
 /// The [`ChangeStream`] for SQLite. Dropping it aborts the polling task.
-pub struct SqliteChangeStream {
+pub(super) struct SqliteChangeStream {
     path: PathBuf,
     job: String,
     events: mpsc::Receiver<ChangeEvent>,
@@ -65,7 +65,7 @@ pub struct SqliteChangeStream {
 }
 
 impl SqliteChangeStream {
-    pub async fn start(path: &Path, request: StreamRequest) -> Result<SqliteChangeStream> {
+    pub(super) async fn start(path: &Path, request: StreamRequest) -> Result<SqliteChangeStream> {
         let position = SqlitePosition::parse(&request.after.text)?;
         let mut session = open_session(path, OpenMode::Read).await?;
         let is_utf16 = session.is_utf16().await?;

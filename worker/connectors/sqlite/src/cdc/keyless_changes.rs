@@ -19,7 +19,7 @@ use crate::connection::session::{SqliteSession, args, bind, cell, quote};
 use crate::read::row_decoder::{SqliteRowDecoder, subquery_alias};
 
 /// Receives each change of a keyless table with its ID, and decides where transactions end.
-pub trait KeylessChangeHandler: Send {
+pub(super) trait KeylessChangeHandler: Send {
     fn on_change(
         &mut self,
         id: u64,
@@ -28,7 +28,7 @@ pub trait KeylessChangeHandler: Send {
 }
 
 /// A handler that emits all changes within one transaction.
-pub struct SingleTransaction<'a, 'b>(pub &'a mut TransactionSink<'b>);
+pub(super) struct SingleTransaction<'a, 'b>(pub &'a mut TransactionSink<'b>);
 
 impl KeylessChangeHandler for SingleTransaction<'_, '_> {
     async fn on_change(
@@ -46,7 +46,7 @@ impl KeylessChangeHandler for SingleTransaction<'_, '_> {
 
 /// Passes each change of a keyless table within `span` to `handler`. Returns the changes that remain
 /// unsent at the end.
-pub async fn emit_keyless<H: KeylessChangeHandler>(
+pub(crate) async fn emit_keyless<H: KeylessChangeHandler>(
     session: &mut SqliteSession,
     span: &ChangeIdRange,
     capture: &TableCapture,

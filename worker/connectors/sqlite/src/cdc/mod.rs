@@ -60,7 +60,10 @@ fn log_lost_error(path: &Path, why: &str) -> Error {
 
 /// Checks whether the database and `tables` support CDC. Because the triggers modify the source
 /// schema, CDC is used only on explicit request.
-pub async fn check_cdc_support(path: &Path, tables: &[TableSchema]) -> Result<CdcAvailability> {
+pub(crate) async fn check_cdc_support(
+    path: &Path,
+    tables: &[TableSchema],
+) -> Result<CdcAvailability> {
     let unusable = |failure: Failure| Ok(CdcAvailability::Unusable(failure));
     let shown = path.display();
     match tokio::fs::metadata(path).await {
@@ -111,7 +114,7 @@ pub async fn check_cdc_support(path: &Path, tables: &[TableSchema]) -> Result<Cd
 /// Creates the change table and triggers in one transaction and returns the start position. The
 /// transaction holds the write lock, so every other write is either visible to the copy or
 /// captured.
-pub async fn establish_start_position(
+pub(crate) async fn establish_start_position(
     path: &Path,
     work: CaptureSetupRequest,
 ) -> Result<StartPosition> {
@@ -207,7 +210,7 @@ fn table_capture(plan: &TablePlan) -> Result<TableCapture> {
 
 /// Recreates the capture triggers of the tables in `copied`, in one transaction that holds the
 /// write lock.
-pub async fn update_captured_tables(
+pub(crate) async fn update_captured_tables(
     path: &Path,
     job: &JobUid,
     tables: &[Option<TablePlan>],
@@ -325,7 +328,7 @@ async fn has_change_table(session: &mut SqliteSession) -> Result<bool> {
 }
 
 /// Removes the job's triggers and change entries. Drops the CDC tables if no other job uses them.
-pub async fn remove_capture(path: &Path, job: &JobUid) -> Result<()> {
+pub(crate) async fn remove_capture(path: &Path, job: &JobUid) -> Result<()> {
     match tokio::fs::metadata(path).await {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
         _ => {}
@@ -365,7 +368,7 @@ pub async fn remove_capture(path: &Path, job: &JobUid) -> Result<()> {
     released
 }
 
-pub async fn log_end(path: &Path) -> Result<Position> {
+pub(crate) async fn log_end(path: &Path) -> Result<Position> {
     let mut session = open_session(path, OpenMode::Read).await?;
     let id = snapshot_position(&mut session).await;
     session.close().await;
@@ -378,7 +381,7 @@ pub async fn log_end(path: &Path) -> Result<Position> {
 }
 
 /// Returns the last change ID visible to the open transaction, which identifies its snapshot.
-pub async fn snapshot_position(session: &mut SqliteSession) -> Result<String> {
+pub(crate) async fn snapshot_position(session: &mut SqliteSession) -> Result<String> {
     if !has_change_table(session).await? {
         let what = "the source database has no change table (sterna_changes): it was dropped, or the \
              job's CDC setup was lost";
@@ -387,7 +390,7 @@ pub async fn snapshot_position(session: &mut SqliteSession) -> Result<String> {
     Ok(last_change_id(session).await?.to_string())
 }
 
-pub async fn log_state(path: &Path, _job: &JobUid, position: &Position) -> Result<LogState> {
+pub(crate) async fn log_state(path: &Path, _job: &JobUid, position: &Position) -> Result<LogState> {
     let end = log_end(path).await?;
     let entries = end.order.1.saturating_sub(position.order.1);
     Ok(LogState {
@@ -398,7 +401,7 @@ pub async fn log_state(path: &Path, _job: &JobUid, position: &Position) -> Resul
     })
 }
 
-pub async fn log_position(path: &Path, text: &str) -> Result<StartPosition> {
+pub(crate) async fn log_position(path: &Path, text: &str) -> Result<StartPosition> {
     let position = SqlitePosition::parse(text)?;
     let mut session = open_session(path, OpenMode::Read).await?;
     let identity = match has_change_table(&mut session).await {
@@ -424,7 +427,7 @@ pub async fn log_position(path: &Path, text: &str) -> Result<StartPosition> {
 }
 
 /// Implements `CdcSource::capturing_jobs`.
-pub async fn capturing_jobs(path: &Path) -> Result<Vec<JobUid>> {
+pub(crate) async fn capturing_jobs(path: &Path) -> Result<Vec<JobUid>> {
     let mut session = open_session(path, OpenMode::Read).await?;
     let mut jobs = Vec::new();
     if has_change_table(&mut session).await? {
@@ -440,7 +443,7 @@ pub async fn capturing_jobs(path: &Path) -> Result<Vec<JobUid>> {
 }
 
 /// Implements `CdcSource::lineage`. Only the change table identifies a file, and it can be dropped.
-pub async fn lineage(path: &Path, origin: &SourceOrigin) -> Result<Lineage> {
+pub(crate) async fn lineage(path: &Path, origin: &SourceOrigin) -> Result<Lineage> {
     let mut session = open_session(path, OpenMode::Read).await?;
     let others = format!("SELECT count(*) FROM {JOBS_TABLE} WHERE identity <> ?");
     let is_same = has_change_table(&mut session).await?
@@ -457,12 +460,12 @@ pub async fn lineage(path: &Path, origin: &SourceOrigin) -> Result<Lineage> {
 }
 
 /// Parses a position and returns its sort order, or `None` if it is invalid.
-pub fn parse_log_order(text: &str) -> Option<LogOrder> {
+pub(crate) fn parse_log_order(text: &str) -> Option<LogOrder> {
     let position = SqlitePosition::parse(text).ok()?;
     Some(position.to_position().order)
 }
 
-pub async fn open_change_stream(
+pub(crate) async fn open_change_stream(
     path: &Path,
     request: StreamRequest,
 ) -> Result<Box<dyn ChangeStream>> {
@@ -471,7 +474,7 @@ pub async fn open_change_stream(
     ))
 }
 
-pub fn is_in_snapshot(origin: &SourceTransaction, snapshot: &str) -> Result<bool> {
+pub(crate) fn is_in_snapshot(origin: &SourceTransaction, snapshot: &str) -> Result<bool> {
     match snapshot.parse::<u64>() {
         Ok(last) => Ok(origin.order <= LogOrder(0, last)),
         Err(_) => {
@@ -481,7 +484,7 @@ pub fn is_in_snapshot(origin: &SourceTransaction, snapshot: &str) -> Result<bool
     }
 }
 
-pub async fn refresh_pragmas(path: &Path, objects: &mut Vec<SchemaObject>) -> Result<()> {
+pub(crate) async fn refresh_pragmas(path: &Path, objects: &mut Vec<SchemaObject>) -> Result<()> {
     let mut session = open_session(path, OpenMode::Read).await?;
     let settings = schema_objects::read_header_pragmas(&mut session).await;
     session.close().await;
@@ -490,7 +493,7 @@ pub async fn refresh_pragmas(path: &Path, objects: &mut Vec<SchemaObject>) -> Re
     Ok(())
 }
 
-pub async fn read_next_value(path: &Path, table: &TableSchema) -> Result<Option<u64>> {
+pub(crate) async fn read_next_value(path: &Path, table: &TableSchema) -> Result<Option<u64>> {
     if !table.columns.iter().any(|column| column.auto_increment) {
         return Ok(None);
     }

@@ -34,7 +34,7 @@ const MOVES_PER_QUERY: usize = 1_000;
 
 /// A range of one job's change table entries, with IDs greater than `after` and at most `upto`.
 #[derive(Clone, Copy, Debug)]
-pub struct ChangeIdRange {
+pub(super) struct ChangeIdRange {
     /// The job's number in the change table.
     pub job_no: i64,
     pub after: u64,
@@ -49,7 +49,7 @@ pub struct ChangeIdRange {
 impl ChangeIdRange {
     /// Builds the condition that selects one table's entries in this range. The change table must
     /// have the alias `l`.
-    pub fn filter(&self, table: u32) -> (String, SqliteParams) {
+    pub(super) fn filter(&self, table: u32) -> (String, SqliteParams) {
         let sql = format!(
             "l.job = {} AND l.tbl = {table} AND l.id > ? AND l.id <= ?",
             self.job_no
@@ -62,14 +62,14 @@ impl ChangeIdRange {
 }
 
 /// A summary of one table's entries in a range of the change table.
-pub struct TableChangeSummary {
+pub(super) struct TableChangeSummary {
     pub table: u32,
     pub entries: u64,
     /// Time of the last change, in Unix milliseconds.
     pub last_change_ms: u64,
 }
 
-pub async fn changed_tables(
+pub(super) async fn changed_tables(
     session: &mut SqliteSession,
     span: &ChangeIdRange,
 ) -> Result<Vec<TableChangeSummary>> {
@@ -94,7 +94,7 @@ pub async fn changed_tables(
 }
 
 /// Sends the events of one transaction, emitting `Begin` before the first rows.
-pub struct TransactionSink<'a> {
+pub(super) struct TransactionSink<'a> {
     pub out: &'a mpsc::Sender<ChangeEvent>,
     pub order: LogOrder,
     pub begun: bool,
@@ -102,14 +102,17 @@ pub struct TransactionSink<'a> {
 
 /// The error returned when the consumer of change events has closed the channel.
 #[derive(Debug)]
-pub struct SinkClosed;
+pub(super) struct SinkClosed;
 
 impl TransactionSink<'_> {
-    pub async fn send(&self, event: ChangeEvent) -> std::result::Result<(), SinkClosed> {
+    pub(super) async fn send(&self, event: ChangeEvent) -> std::result::Result<(), SinkClosed> {
         self.out.send(event).await.map_err(|_| SinkClosed)
     }
 
-    pub async fn send_rows(&mut self, batch: ChangeBatch) -> std::result::Result<(), SinkClosed> {
+    pub(crate) async fn send_rows(
+        &mut self,
+        batch: ChangeBatch,
+    ) -> std::result::Result<(), SinkClosed> {
         if batch.ops.is_empty() {
             return Ok(());
         }
@@ -126,7 +129,7 @@ impl TransactionSink<'_> {
 }
 
 /// A batch of row changes under construction.
-pub struct PendingChangeBatch {
+pub(super) struct PendingChangeBatch {
     table: TableNo,
     width: usize,
     old_is_key: bool,
@@ -135,7 +138,7 @@ pub struct PendingChangeBatch {
 }
 
 impl PendingChangeBatch {
-    pub fn new(table: u32, width: usize, old_is_key: bool) -> PendingChangeBatch {
+    pub(super) fn new(table: u32, width: usize, old_is_key: bool) -> PendingChangeBatch {
         PendingChangeBatch {
             table: TableNo(table),
             width,
@@ -145,7 +148,7 @@ impl PendingChangeBatch {
         }
     }
 
-    pub fn take(&mut self) -> ChangeBatch {
+    pub(super) fn take(&mut self) -> ChangeBatch {
         ChangeBatch {
             table: self.table,
             ops: std::mem::take(&mut self.ops),
@@ -229,7 +232,7 @@ struct ChangedRows<'a> {
 }
 
 /// Emits the net changes within `span` for a table that has a key.
-pub async fn emit_keyed(
+pub(crate) async fn emit_keyed(
     session: &mut SqliteSession,
     span: &ChangeIdRange,
     capture: &TableCapture,

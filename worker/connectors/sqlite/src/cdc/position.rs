@@ -9,7 +9,7 @@ use connector_base::{Error, Result};
 
 /// A CDC position in the SQLite change table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct SqlitePosition {
+pub(super) struct SqlitePosition {
     /// ID of the change up to which all entries have been applied.
     pub id: u64,
     /// The `PRAGMA schema_version` at which the tables were last checked. `None` forces a new
@@ -21,7 +21,7 @@ pub struct SqlitePosition {
 }
 
 impl SqlitePosition {
-    pub fn to_position(&self) -> Position {
+    pub(super) fn to_position(&self) -> Position {
         let mut text = self.id.to_string();
         if let Some(cookie) = self.schema_version {
             text.push_str(&format!(" v{cookie}"));
@@ -38,7 +38,7 @@ impl SqlitePosition {
         }
     }
 
-    pub fn parse(text: &str) -> Result<SqlitePosition> {
+    pub(super) fn parse(text: &str) -> Result<SqlitePosition> {
         let wrong = || {
             let what = format!("{text:?} is not a valid SQLite change table position");
             Error::permanent(Code::Usage, what)

@@ -10,14 +10,14 @@ use crate::catalog::rowid::rowid_name;
 use crate::connection::session::{SqliteRow, SqliteSession, args, cell, quote};
 
 /// The SQL condition under which an existing row `x` conflicts with `NEW` on one unique key.
-pub struct UniqueConflict {
+pub(super) struct UniqueConflict {
     pub condition: String,
     /// A condition on `OLD` and `NEW` that is true whenever an update can create a new conflict.
     pub changed: String,
 }
 
 /// Returns a conflict condition for the rowid and for each unique index, including the primary key.
-pub async fn unique_conflicts(
+pub(super) async fn unique_conflicts(
     session: &mut SqliteSession,
     table: &TableSchema,
 ) -> Result<Vec<UniqueConflict>> {

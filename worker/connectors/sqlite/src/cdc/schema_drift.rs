@@ -16,7 +16,7 @@ use crate::catalog::rowid::is_hidden_rowid;
 use crate::connection::session::{SqliteSession, args, cell};
 
 /// A schema change detected on one captured table, with its effect on replication.
-pub struct SqliteTableDrift {
+pub(super) struct SqliteTableDrift {
     pub table_no: TableNo,
     pub effect: DdlEffect,
     pub description: String,
@@ -33,7 +33,7 @@ fn captured_tables(watches: &[Option<TableCapture>]) -> impl Iterator<Item = (u3
 
 /// Returns the tables that no longer match the plan or whose changes are no longer captured
 /// correctly.
-pub async fn detect_drift(
+pub(crate) async fn detect_drift(
     session: &mut SqliteSession,
     captures: &[Option<TableCapture>],
     uid: &str,
@@ -177,7 +177,7 @@ async fn has_unstable_rowids(session: &mut SqliteSession, watch: &TableCapture) 
 }
 
 /// Checks that all columns that the plan copies still exist.
-pub async fn check_columns_exist(
+pub(crate) async fn check_columns_exist(
     session: &mut SqliteSession,
     captures: &[Option<TableCapture>],
 ) -> Result<()> {
@@ -210,7 +210,7 @@ async fn read_columns(session: &mut SqliteSession, table: &str) -> Result<Vec<(S
 }
 
 /// Returns whether all capture triggers match the current tables and indexes.
-pub async fn triggers_are_current(
+pub(crate) async fn triggers_are_current(
     session: &mut SqliteSession,
     captures: &[Option<TableCapture>],
     uid: &str,
@@ -237,7 +237,7 @@ pub async fn triggers_are_current(
 
 /// Recreates the capture triggers after a unique index was added, or a column was added to a table
 /// with full row logging. Returns the new schema version.
-pub async fn recreate_triggers(
+pub(crate) async fn recreate_triggers(
     session: &mut SqliteSession,
     watches: &[Option<TableCapture>],
     uid: &common::base::id::JobUid,
@@ -277,7 +277,7 @@ pub async fn recreate_triggers(
 
 /// Recreates the capture triggers of `tables` in the open transaction. Other captured tables are
 /// left unchanged, because missing triggers are the only sign that a table was recreated.
-pub async fn create_triggers(
+pub(crate) async fn create_triggers(
     session: &mut SqliteSession,
     captures: &[Option<TableCapture>],
     (uid, job): (&common::base::id::JobUid, i64),

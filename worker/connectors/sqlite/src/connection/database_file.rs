@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 static FILES: Mutex<BTreeMap<(u64, u64), Arc<File>>> = Mutex::new(BTreeMap::new());
 
 /// Returns a read-only descriptor that stays open until the file is deleted.
-pub fn open(path: &Path) -> io::Result<Arc<File>> {
+pub(crate) fn open(path: &Path) -> io::Result<Arc<File>> {
     let known = std::fs::metadata(path)?;
     let mut files = FILES.lock().unwrap_or_else(PoisonError::into_inner);
     files.retain(|_, file| !file.metadata().is_ok_and(|file| file.nlink() == 0));

@@ -23,10 +23,10 @@ fn waiting_paths() -> MutexGuard<'static, Vec<PathBuf>> {
 }
 
 /// Marks a session as waiting for a database lock until this guard is dropped.
-pub struct LockWaitGuard(PathBuf);
+pub(crate) struct LockWaitGuard(PathBuf);
 
 impl LockWaitGuard {
-    pub fn register(path: &Path) -> LockWaitGuard {
+    pub(crate) fn register(path: &Path) -> LockWaitGuard {
         waiting_paths().push(path.to_owned());
         LockWaitGuard(path.to_owned())
     }
@@ -43,7 +43,7 @@ impl Drop for LockWaitGuard {
 
 /// Describes the processes that block a session waiting on `path`, if any. Sterna processes are
 /// omitted, because a job's writers normally wait for each other.
-pub async fn describe_blockers(path: &Path) -> Option<String> {
+pub(crate) async fn describe_blockers(path: &Path) -> Option<String> {
     if !waiting_paths().iter().any(|waiting| waiting == path) {
         return None;
     }

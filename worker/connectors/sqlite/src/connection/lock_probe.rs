@@ -16,7 +16,7 @@ const PENDING_BYTE: u64 = LOCK_PAGE_OFFSET;
 const FIRST_SHARED_BYTE: u64 = LOCK_PAGE_OFFSET + 2;
 
 #[derive(Clone)]
-pub struct SqliteLockProbe(pub PathBuf);
+pub(super) struct SqliteLockProbe(pub PathBuf);
 
 impl SqliteLockProbe {
     fn has_waiting_writer(&self) -> io::Result<bool> {

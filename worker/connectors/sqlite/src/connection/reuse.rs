@@ -37,12 +37,12 @@ fn pool(path: &Path, writes: bool) -> ConnectionPool {
 }
 
 /// Closes idle read-only connections, which would keep a writer from deleting the WAL.
-pub fn close_idle_readers(path: &Path) {
+pub(crate) fn close_idle_readers(path: &Path) {
     pool(path, false).close_idle();
 }
 
 /// Returns whether a new connection should be pooled after use.
-pub fn is_poolable(conn: &Connection, writes: bool) -> rusqlite::Result<bool> {
+pub(crate) fn is_poolable(conn: &Connection, writes: bool) -> rusqlite::Result<bool> {
     // Targets are read in the same way as sources, so the fence table identifies them.
     let sql = "SELECT count(*), total(name = 'sterna_fence') > 0 FROM sqlite_master";
     let (objects, is_target): (i64, bool) =
@@ -55,12 +55,12 @@ pub fn is_poolable(conn: &Connection, writes: bool) -> rusqlite::Result<bool> {
 }
 
 /// Rolls back the open transaction, if any. Returns whether that succeeded.
-pub fn end_transaction(conn: &Connection) -> bool {
+pub(super) fn end_transaction(conn: &Connection) -> bool {
     conn.is_autocommit() || conn.execute_batch("ROLLBACK").is_ok()
 }
 
 /// The permission of a connection to enter the pool, and the file to which it is connected.
-pub struct ReuseTicket {
+pub(super) struct ReuseTicket {
     ticket: PoolTicket,
     path: PathBuf,
     file: FileVersion,
@@ -68,7 +68,7 @@ pub struct ReuseTicket {
 
 impl ReuseTicket {
     /// Returns the ticket of a connection that is about to be opened.
-    pub async fn issue(path: &Path, writes: bool) -> Option<Box<ReuseTicket>> {
+    pub(super) async fn issue(path: &Path, writes: bool) -> Option<Box<ReuseTicket>> {
         let file = file_version(path).await?;
         let ticket = pool(path, writes).new_ticket();
         let path = path.to_owned();
@@ -76,7 +76,7 @@ impl ReuseTicket {
     }
 
     /// Takes an idle connection. `None` means that the caller must connect.
-    pub async fn take(path: &Path, writes: bool) -> Option<(Connection, Box<ReuseTicket>)> {
+    pub(super) async fn take(path: &Path, writes: bool) -> Option<(Connection, Box<ReuseTicket>)> {
         let idle = pool(path, writes);
         let ((conn, file), ticket) = idle.take::<(Connection, FileVersion)>(None).await?;
         if file_version(path).await? != file {
@@ -93,7 +93,7 @@ impl ReuseTicket {
     }
 
     /// Pools the connection when its last call has finished.
-    pub fn put(self, last_call: JoinHandle<Connection>) {
+    pub(super) fn put(self, last_call: JoinHandle<Connection>) {
         let ReuseTicket { ticket, path, file } = self;
         ticket.put(async move {
             let conn = last_call.await.ok()?;

@@ -9,7 +9,7 @@ use connector_base::{Result, Role};
 use super::session::{OpenMode, SqliteSession, args, cell};
 
 /// Opens the file, or creates it in WAL mode.
-pub async fn open_client(path: &Path) -> Result<Box<dyn ScratchSession>> {
+pub(crate) async fn open_client(path: &Path) -> Result<Box<dyn ScratchSession>> {
     let mut session = SqliteSession::open(path, Role::Target, OpenMode::Create, 2).await?;
     // Writers that sync every commit would hold the only write lock most of the time.
     for sql in ["PRAGMA journal_mode = WAL", "PRAGMA synchronous = NORMAL"] {

@@ -26,7 +26,7 @@ use super::lock_holders::LockWaitGuard;
 use super::lock_probe::SqliteLockProbe;
 use super::reuse::{self, ReuseTicket};
 use super::value_types::SqliteValue;
-pub use super::value_types::{SqliteParams, SqliteRow, args, bind, cell};
+pub(crate) use super::value_types::{SqliteParams, SqliteRow, args, bind, cell};
 use crate::error::{classify, is_busy};
 
 /// SQLite's busy timeout for one call. It is short so that a revoked work unit stops promptly; the
@@ -41,7 +41,7 @@ const STATEMENT_CACHE_SIZE: usize = 16;
 
 /// The mode in which a database file is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OpenMode {
+pub(crate) enum OpenMode {
     Read,
     Write,
     /// Read and write, creating the file if it does not exist.
@@ -65,24 +65,24 @@ impl OpenMode {
 
 /// Quotes an identifier. Always qualify column names, because SQLite treats an unqualified `"x"`
 /// that matches no column as a string.
-pub fn quote(name: &str) -> String {
+pub(crate) fn quote(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 
 /// Quotes `text` as a SQL string literal.
-pub fn literal(text: &str) -> String {
+pub(crate) fn literal(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }
 
 /// The database path and role (source or target) used to build errors.
 #[derive(Clone, Debug)]
-pub struct SqliteErrorContext {
+pub(crate) struct SqliteErrorContext {
     role: Role,
     path: PathBuf,
 }
 
 impl SqliteErrorContext {
-    pub fn error(&self, sql: &str, error: &rusqlite::Error) -> Error {
+    pub(crate) fn error(&self, sql: &str, error: &rusqlite::Error) -> Error {
         classify(self.role, &self.path, &sql_excerpt(sql), error)
     }
 
@@ -108,7 +108,7 @@ enum ConnectionOwner {
 }
 
 /// An async SQLite connection. Dropping it interrupts the running statement.
-pub struct SqliteSession {
+pub(crate) struct SqliteSession {
     owner: ConnectionOwner,
     interrupt: InterruptHandle,
     context: SqliteErrorContext,
@@ -122,7 +122,7 @@ pub struct SqliteSession {
 impl SqliteSession {
     /// Opens the database, retrying while it is locked. `row_buffer` is the number of rows that
     /// [`Self::stream`] may buffer.
-    pub async fn open(
+    pub(crate) async fn open(
         path: &Path,
         role: Role,
         access: OpenMode,
@@ -167,7 +167,7 @@ impl SqliteSession {
 
     /// Like [`Self::open`], but uses the pool if the schema is large. The caller must not change
     /// the connection's settings with a `PRAGMA`.
-    pub async fn open_pooled(
+    pub(crate) async fn open_pooled(
         path: &Path,
         role: Role,
         access: OpenMode,
@@ -212,7 +212,7 @@ impl SqliteSession {
 
     /// Runs `work` with the connection on a blocking thread. The work continues if the future is
     /// dropped.
-    pub async fn call<T: Send + 'static>(
+    pub(crate) async fn call<T: Send + 'static>(
         &mut self,
         work: impl FnOnce(&mut Connection) -> T + Send + 'static,
     ) -> Result<T> {
@@ -242,7 +242,7 @@ impl SqliteSession {
     }
 
     /// Disables all triggers for this session.
-    pub async fn disable_triggers(&mut self) -> Result<()> {
+    pub(crate) async fn disable_triggers(&mut self) -> Result<()> {
         self.ticket = None;
         let switch = DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER;
         let switched = self.call(move |conn| conn.set_db_config(switch, false));
@@ -266,7 +266,7 @@ impl SqliteSession {
     }
 
     /// Runs one statement without a timeout and returns the number of changed rows.
-    pub async fn run(&mut self, sql: &str, args: SqliteParams) -> Result<u64> {
+    pub(crate) async fn run(&mut self, sql: &str, args: SqliteParams) -> Result<u64> {
         let text = sql.to_owned();
         let ran = self.call(move |conn| execute(conn, &text, &args));
         ran.await?.map_err(|error| self.context.error(sql, &error))
@@ -274,7 +274,7 @@ impl SqliteSession {
 
     /// Runs one statement with the standard statement timeout and returns the number of changed
     /// rows.
-    pub async fn run_timed(&mut self, sql: &str, args: SqliteParams) -> Result<u64> {
+    pub(crate) async fn run_timed(&mut self, sql: &str, args: SqliteParams) -> Result<u64> {
         let deadline = Duration::from_millis(limits::STATEMENT_DEADLINE_MS);
         match timeout(deadline, self.run(sql, args)).await {
             Ok(done) => done,
@@ -284,7 +284,7 @@ impl SqliteSession {
 
     /// Runs a query with the standard statement timeout and returns all rows. Intended for small
     /// results.
-    pub async fn query(&mut self, sql: &str, args: SqliteParams) -> Result<Vec<SqliteRow>> {
+    pub(crate) async fn query(&mut self, sql: &str, args: SqliteParams) -> Result<Vec<SqliteRow>> {
         let text = sql.to_owned();
         let read = self.call(move |conn| {
             let mut rows = Vec::new();
@@ -302,7 +302,7 @@ impl SqliteSession {
     }
 
     /// Returns whether the database's text encoding is UTF-16.
-    pub async fn is_utf16(&mut self) -> Result<bool> {
+    pub(crate) async fn is_utf16(&mut self) -> Result<bool> {
         let row = self.query_row("PRAGMA encoding", args([])).await?;
         let encoding: Option<String> = row.map(|row| cell(&row, 0)).transpose()?;
         Ok(encoding.is_some_and(|encoding| encoding != "UTF-8"))
@@ -314,13 +314,17 @@ impl SqliteSession {
     }
 
     /// Runs a query and returns its first row, if any.
-    pub async fn query_row(&mut self, sql: &str, args: SqliteParams) -> Result<Option<SqliteRow>> {
+    pub(crate) async fn query_row(
+        &mut self,
+        sql: &str,
+        args: SqliteParams,
+    ) -> Result<Option<SqliteRow>> {
         Ok(self.query(sql, args).await?.into_iter().next())
     }
 
     /// Returns the first column of the first row as an integer, or `None` if there is no row or the
     /// value is NULL.
-    pub async fn query_i64(&mut self, sql: &str, args: SqliteParams) -> Result<Option<i64>> {
+    pub(crate) async fn query_i64(&mut self, sql: &str, args: SqliteParams) -> Result<Option<i64>> {
         match self.query_row(sql, args).await? {
             Some(row) => cell(&row, 0),
             None => Ok(None),
@@ -328,7 +332,11 @@ impl SqliteSession {
     }
 
     /// Streams the rows of a query. Dropping the stream stops the query early.
-    pub async fn stream(&mut self, sql: &str, args: SqliteParams) -> Result<SqliteRowStream> {
+    pub(crate) async fn stream(
+        &mut self,
+        sql: &str,
+        args: SqliteParams,
+    ) -> Result<SqliteRowStream> {
         let (sender, rows) = mpsc::channel(self.row_buffer.max(1));
         let text = sql.to_owned();
         let ended = self.spawn_call(move |conn| {
@@ -345,12 +353,12 @@ impl SqliteSession {
     }
 
     /// Begins a write transaction, waiting up to `wait_ms` for the write lock.
-    pub async fn begin_write(&mut self, wait_ms: u64) -> Result<()> {
+    pub(crate) async fn begin_write(&mut self, wait_ms: u64) -> Result<()> {
         self.retry_while_busy("BEGIN IMMEDIATE", wait_ms).await
     }
 
     /// Begins a read transaction. Its first statement establishes the snapshot.
-    pub async fn begin_read(&mut self) -> Result<()> {
+    pub(crate) async fn begin_read(&mut self) -> Result<()> {
         self.run_timed("BEGIN", SqliteParams::default())
             .await
             .map(drop)
@@ -358,7 +366,7 @@ impl SqliteSession {
 
     /// Begins a read transaction and establishes its snapshot immediately. May wait for a commit in
     /// progress.
-    pub async fn begin_snapshot(&mut self) -> Result<()> {
+    pub(crate) async fn begin_snapshot(&mut self) -> Result<()> {
         self.begin_read().await?;
         self.retry_while_busy(
             "SELECT 1 FROM sqlite_master LIMIT 1",
@@ -369,7 +377,7 @@ impl SqliteSession {
 
     /// Returns whether the database is in WAL mode, in which readers and writers do not block each
     /// other.
-    pub async fn is_wal_mode(&mut self) -> Result<bool> {
+    pub(crate) async fn is_wal_mode(&mut self) -> Result<bool> {
         let row = self
             .query_row("PRAGMA journal_mode", SqliteParams::default())
             .await?;
@@ -379,7 +387,7 @@ impl SqliteSession {
 
     /// Puts a database that has never been written to in WAL mode, which reverse replication needs.
     /// Any other database keeps the mode that its owner chose.
-    pub async fn use_wal_if_new(&mut self) -> Result<()> {
+    pub(crate) async fn use_wal_if_new(&mut self) -> Result<()> {
         let file = tokio::fs::metadata(&self.context.path).await;
         if file.is_ok_and(|file| file.len() == 0) {
             self.query_row("PRAGMA journal_mode = WAL", args([]))
@@ -389,13 +397,13 @@ impl SqliteSession {
     }
 
     /// Commits the transaction, waiting for readers if they block it.
-    pub async fn commit(&mut self) -> Result<()> {
+    pub(crate) async fn commit(&mut self) -> Result<()> {
         self.retry_while_busy("COMMIT", limits::STATEMENT_DEADLINE_MS)
             .await
     }
 
     /// Rolls back the transaction. Also succeeds if SQLite has already rolled it back.
-    pub async fn rollback(&mut self) -> Result<()> {
+    pub(crate) async fn rollback(&mut self) -> Result<()> {
         // After a failure, callers rely on `close` to end the transaction.
         self.ticket = None;
         match self.run_timed("ROLLBACK", SqliteParams::default()).await {
@@ -424,7 +432,7 @@ impl SqliteSession {
     }
 
     /// Closes or pools the connection, and waits until its transaction has ended.
-    pub async fn close(mut self) {
+    pub(crate) async fn close(mut self) {
         let closing = async {
             if self.ticket.is_some() {
                 // `drop` pools the connection, or closes it if the transaction remains open.
@@ -439,7 +447,7 @@ impl SqliteSession {
         let _ = timeout(deadline, closing).await;
     }
 
-    pub fn error_context(&self) -> SqliteErrorContext {
+    pub(crate) fn error_context(&self) -> SqliteErrorContext {
         self.context.clone()
     }
 }
@@ -459,7 +467,7 @@ impl Drop for SqliteSession {
 }
 
 /// The rows of a running query, returned by [`SqliteSession::stream`].
-pub struct SqliteRowStream {
+pub(crate) struct SqliteRowStream {
     rows: mpsc::Receiver<SqliteRow>,
     outcome: Option<oneshot::Receiver<rusqlite::Result<()>>>,
     context: SqliteErrorContext,
@@ -468,7 +476,7 @@ pub struct SqliteRowStream {
 
 impl SqliteRowStream {
     /// Returns the next row, or `None` at the end of the result.
-    pub async fn next(&mut self) -> Result<Option<SqliteRow>> {
+    pub(crate) async fn next(&mut self) -> Result<Option<SqliteRow>> {
         if let Some(row) = self.rows.recv().await {
             return Ok(Some(row));
         }
@@ -515,7 +523,7 @@ fn execute(conn: &Connection, sql: &str, args: &[SqliteValue]) -> rusqlite::Resu
 }
 
 /// Runs a query and passes each row to the callback until it returns `false`.
-pub fn scan_rows(
+pub(crate) fn scan_rows(
     conn: &Connection,
     sql: &str,
     args: &[SqliteValue],

@@ -16,7 +16,7 @@ pub enum SqliteValue {
 }
 
 impl SqliteValue {
-    pub fn as_value_ref(&self) -> SqliteValueRef<'_> {
+    pub(crate) fn as_value_ref(&self) -> SqliteValueRef<'_> {
         match self {
             SqliteValue::Null => SqliteValueRef::Null,
             SqliteValue::Int(int) => SqliteValueRef::Int(*int),
@@ -81,7 +81,7 @@ pub enum SqliteValueRef<'r> {
 
 impl SqliteValueRef<'_> {
     /// Returns the storage class with its article, such as "an INTEGER", for error messages.
-    pub fn describe_class(&self) -> &'static str {
+    pub(crate) fn describe_class(&self) -> &'static str {
         match self {
             SqliteValueRef::Null => "NULL",
             SqliteValueRef::Int(_) => "an INTEGER",
@@ -133,7 +133,7 @@ impl<'r> From<ValueRef<'r>> for SqliteValueRef<'r> {
 }
 
 /// Access by column index to the values of an owned or borrowed row.
-pub trait SqliteRowAccess {
+pub(crate) trait SqliteRowAccess {
     /// Returns the value at the given column index, or an error if there is no such column.
     fn value_at(&self, index: usize) -> std::result::Result<SqliteValueRef<'_>, String>;
 }
@@ -147,10 +147,10 @@ impl SqliteRowAccess for rusqlite::Row<'_> {
 
 /// An owned copy of a result row.
 #[derive(Clone, Debug)]
-pub struct SqliteRow(Vec<SqliteValue>);
+pub(crate) struct SqliteRow(Vec<SqliteValue>);
 
 impl SqliteRow {
-    pub fn copy_from(row: &rusqlite::Row<'_>) -> rusqlite::Result<SqliteRow> {
+    pub(crate) fn copy_from(row: &rusqlite::Row<'_>) -> rusqlite::Result<SqliteRow> {
         let columns = row.as_ref().column_count();
         let values =
             (0..columns).map(|index| Ok(SqliteValueRef::from(row.get_ref(index)?).to_value()));
@@ -158,7 +158,7 @@ impl SqliteRow {
     }
 
     /// Returns the number of columns.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.0.len()
     }
 }
@@ -171,7 +171,7 @@ impl SqliteRowAccess for SqliteRow {
 }
 
 /// Returns column `index` of a result row, converted to `T`.
-pub fn cell<T: FromSql>(row: &SqliteRow, index: usize) -> Result<T> {
+pub(crate) fn cell<T: FromSql>(row: &SqliteRow, index: usize) -> Result<T> {
     let to_error = |why: String| {
         Error::permanent(
             Code::Internal,
@@ -183,14 +183,14 @@ pub fn cell<T: FromSql>(row: &SqliteRow, index: usize) -> Result<T> {
 }
 
 /// Parameters of a statement.
-pub type SqliteParams = Vec<SqliteValue>;
+pub(crate) type SqliteParams = Vec<SqliteValue>;
 
 /// Builds a parameter list from strings.
-pub fn args<const N: usize>(texts: [&str; N]) -> SqliteParams {
+pub(crate) fn args<const N: usize>(texts: [&str; N]) -> SqliteParams {
     texts.into_iter().map(SqliteValue::from).collect()
 }
 
 /// Adds one parameter.
-pub fn bind(arguments: &mut SqliteParams, value: impl Into<SqliteValue>) {
+pub(crate) fn bind(arguments: &mut SqliteParams, value: impl Into<SqliteValue>) {
     arguments.push(value.into());
 }

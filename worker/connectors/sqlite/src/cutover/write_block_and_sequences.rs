@@ -44,7 +44,7 @@ const LONG_TRANSACTION_MS: u64 = 2_000;
 
 /// Lets the open transaction bypass the write-blocking triggers, which stay enabled whenever CDC
 /// triggers must fire. Returns `false` if no write block is installed.
-pub async fn begin_bypass(session: &mut SqliteSession) -> Result<bool> {
+pub(crate) async fn begin_bypass(session: &mut SqliteSession) -> Result<bool> {
     let has_gates = has_block_table(session).await?;
     if has_gates {
         let sql = format!("UPDATE {BLOCK_TABLE} SET closed = 2 WHERE closed = 1");
@@ -54,7 +54,7 @@ pub async fn begin_bypass(session: &mut SqliteSession) -> Result<bool> {
 }
 
 /// Reverts [`begin_bypass`]. Must be called before the transaction commits.
-pub async fn end_bypass(session: &mut SqliteSession) -> Result<()> {
+pub(crate) async fn end_bypass(session: &mut SqliteSession) -> Result<()> {
     let sql = format!("UPDATE {BLOCK_TABLE} SET closed = 1 WHERE closed = 2");
     session.run_timed(&sql, args([])).await?;
     Ok(())

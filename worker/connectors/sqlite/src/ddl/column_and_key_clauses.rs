@@ -5,7 +5,7 @@ use common::schema::{CanonicalType, Column, ColumnDefault, ForeignKey};
 use crate::connection::session::{literal, quote};
 
 /// Builds a column definition for `CREATE TABLE` or `ADD COLUMN`.
-pub fn column_clause(column: &Column, rowid_key: bool) -> String {
+pub(crate) fn column_clause(column: &Column, rowid_key: bool) -> String {
     let mut clause = format!("{} {}", quote(&column.name), column.native_type);
     if !column.nullable {
         clause.push_str(" NOT NULL");
@@ -63,7 +63,7 @@ fn default_literal(column: &Column, text: &str) -> String {
     }
 }
 
-pub fn foreign_key_clause(key: &ForeignKey) -> String {
+pub(crate) fn foreign_key_clause(key: &ForeignKey) -> String {
     let mut clause = match key.name.as_str() {
         "" => String::new(),
         name => format!("CONSTRAINT {} ", quote(name)),
@@ -91,13 +91,13 @@ pub fn foreign_key_clause(key: &ForeignKey) -> String {
     clause
 }
 
-pub fn quoted_list(names: &[String]) -> String {
+pub(crate) fn quoted_list(names: &[String]) -> String {
     let quoted: Vec<String> = names.iter().map(|name| quote(name)).collect();
     quoted.join(", ")
 }
 
 /// Builds the `DROP … IF EXISTS` statement for an object.
-pub fn drop_statement(kind: &str, name: &str) -> String {
+pub(crate) fn drop_statement(kind: &str, name: &str) -> String {
     let kind = kind.trim_start_matches("virtual ");
     format!("DROP {kind} IF EXISTS {}", quote(name))
 }

@@ -16,7 +16,7 @@ use super::foreign_key_removal::removal_statements;
 use crate::connection::session::{SqliteSession, args, cell, quote};
 use crate::load::metadata_tables::{self, run_leased};
 
-pub struct SqliteObjectEditor {
+pub(crate) struct SqliteObjectEditor {
     pub session: SqliteSession,
     pub work: DdlRequest,
 }

@@ -25,7 +25,7 @@ use crate::connection::session::{SqliteSession, args, bind, quote};
 use crate::load::metadata_tables::{self, run_leased};
 
 /// Runs a DDL task in one transaction and rolls back on error.
-pub async fn run_ddl_task(session: &mut SqliteSession, work: &DdlRequest) -> Result<()> {
+pub(crate) async fn run_ddl_task(session: &mut SqliteSession, work: &DdlRequest) -> Result<()> {
     if work.kind == TaskKind::Create
         && work.spec.follow == FollowMode::Live
         && work.spec.cutover.reverse
@@ -132,7 +132,7 @@ async fn run_statements(session: &mut SqliteSession, work: &DdlRequest) -> Resul
 }
 
 /// Gathers a table's planner statistics from a bounded number of rows of each index.
-pub async fn analyze_table(session: &mut SqliteSession, name: &str) -> Result<()> {
+pub(crate) async fn analyze_table(session: &mut SqliteSession, name: &str) -> Result<()> {
     session
         .query("PRAGMA analysis_limit = 1000", args([]))
         .await?;
@@ -228,7 +228,7 @@ async fn prepare_table(
 }
 
 /// Returns the DDL statements that the job would run for `plan` on an empty target.
-pub fn plan_statements(plan: &Plan) -> Vec<String> {
+pub(crate) fn plan_statements(plan: &Plan) -> Vec<String> {
     let same_engine = plan.source.engine == Engine::Sqlite;
     let tables = plan.tables.iter();
     // Skip tables that cannot be created. The create task reports the error.
@@ -425,7 +425,7 @@ async fn check_existing_table(session: &mut SqliteSession, table: &TableSchema) 
 
 /// Generates `CREATE TABLE` from a table definition, for use when no original SQLite statement
 /// applies.
-pub fn create_table_sql(table: &TableSchema) -> String {
+pub(crate) fn create_table_sql(table: &TableSchema) -> String {
     create_table_with(table, &SourceClauses::default())
 }
 
@@ -478,7 +478,7 @@ fn create_table_with(table: &TableSchema, source: &SourceClauses) -> String {
 }
 
 /// Returns whether `index` is created by `CREATE INDEX` rather than by a table constraint.
-pub fn is_explicit_index(index: &Index) -> bool {
+pub(crate) fn is_explicit_index(index: &Index) -> bool {
     !index.name.starts_with(AUTO_INDEX_PREFIX)
 }
 
@@ -496,7 +496,7 @@ fn index_statement(plan: &TablePlan, index: &Index) -> Option<String> {
 
 /// Returns the name and `CREATE INDEX` statement of each explicit index. The statement is `None` if
 /// it cannot be generated.
-pub fn index_statements(plan: &TablePlan) -> Vec<(String, Option<String>)> {
+pub(crate) fn index_statements(plan: &TablePlan) -> Vec<(String, Option<String>)> {
     let own = plan
         .target
         .indexes
@@ -585,7 +585,7 @@ fn create_index_sql(table: &TableSchema, index: &Index) -> String {
 }
 
 /// Advances the table's `AUTOINCREMENT` counter to the source's value. Never lowers it.
-pub async fn set_next_value(session: &mut SqliteSession, table: &TableSchema) -> Result<()> {
+pub(crate) async fn set_next_value(session: &mut SqliteSession, table: &TableSchema) -> Result<()> {
     let is_autoincrement = table.columns.iter().any(|column| column.auto_increment);
     let (true, Some(next)) = (is_autoincrement, table.auto_increment) else {
         return Ok(());

@@ -15,14 +15,14 @@ const TABLE_CONSTRAINTS: [&str; 5] = ["CONSTRAINT", "PRIMARY", "UNIQUE", "CHECK"
 
 /// The clauses to add, by the target's column names. The default adds none.
 #[derive(Default)]
-pub struct SourceClauses {
+pub(super) struct SourceClauses {
     columns: BTreeMap<String, String>,
     /// The column list and the conflict clause of each key.
     keys: BTreeMap<(KeyKind, Vec<String>), (String, String)>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum KeyKind {
+pub(super) enum KeyKind {
     Primary,
     Unique,
 }
@@ -51,7 +51,7 @@ fn target_column<'a>(plan: &'a TablePlan, name: &Token<'_>) -> Option<&'a Column
 }
 
 impl SourceClauses {
-    pub fn read(plan: &TablePlan) -> SourceClauses {
+    pub(super) fn read(plan: &TablePlan) -> SourceClauses {
         let ddl = plan.source.native_ddl.as_deref().unwrap_or_default();
         let tokens = Engine::Sqlite.syntax().tokens(ddl).filter(|token| {
             token.depth > 0 && !matches!(token.kind, TokenKind::Whitespace | TokenKind::Comment)
@@ -115,17 +115,17 @@ impl SourceClauses {
     }
 
     /// Returns the text to append to a column's definition.
-    pub fn column_suffix(&self, column: &Column) -> &str {
+    pub(crate) fn column_suffix(&self, column: &Column) -> &str {
         self.columns.get(&column.name).map_or("", String::as_str)
     }
 
-    pub fn has_conflict_clause(&self, primary_key: &[String]) -> bool {
+    pub(crate) fn has_conflict_clause(&self, primary_key: &[String]) -> bool {
         let key = self.keys.get(&(KeyKind::Primary, primary_key.to_vec()));
         key.is_some_and(|(_, conflict)| !conflict.is_empty())
     }
 
     /// Returns what follows `PRIMARY KEY` or `UNIQUE`. `option` follows the last column.
-    pub fn key_clause(&self, kind: KeyKind, key: &[String], option: &str) -> String {
+    pub(crate) fn key_clause(&self, kind: KeyKind, key: &[String], option: &str) -> String {
         match self.keys.get(&(kind, key.to_vec())) {
             Some((list, conflict)) => format!("({list}{option}){conflict}"),
             None => format!("({}{option})", quoted_list(key)),

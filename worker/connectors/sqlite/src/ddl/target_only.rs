@@ -10,7 +10,7 @@ use connector_base::shared::target_only::Replacement;
 use super::schema_tasks::{create_table_sql, is_explicit_index};
 
 /// Fails if the `staging` tables cannot replace the `live` ones, whose definitions are among `stored`.
-pub fn ensure_replaceable(
+pub(crate) fn ensure_replaceable(
     stored: &[TableSchema],
     staging: &[TablePlan],
     live: &[TablePlan],
@@ -20,7 +20,7 @@ pub fn ensure_replaceable(
 }
 
 /// Returns the name and statement of each target-only index. Fails at any other target-only item.
-pub fn find_indexes(
+pub(crate) fn find_indexes(
     stored: &[TableSchema],
     table: Replacement<'_>,
 ) -> Result<Vec<(String, String)>> {

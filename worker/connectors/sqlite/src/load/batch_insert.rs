@@ -17,7 +17,7 @@ use crate::connection::session::{SqliteErrorContext, SqliteSession, quote};
 use crate::connection::value_types::{SqliteValue, SqliteValueRef};
 
 /// Maximum number of parameters per statement, well below SQLite's limit of 32,766.
-pub const PARAMETERS_MAX: usize = 4_096;
+pub(crate) const PARAMETERS_MAX: usize = 4_096;
 
 /// The name and type information of a target column.
 struct InsertColumn {
@@ -31,7 +31,7 @@ struct InsertColumn {
 
 /// Converts cells to SQLite values and inserts them into one table.
 #[derive(Clone)]
-pub struct BatchInserter {
+pub(crate) struct BatchInserter {
     table: Arc<str>,
     /// The statement text up to and including `VALUES`.
     sql_prefix: Arc<str>,
@@ -44,12 +44,12 @@ pub struct BatchInserter {
 }
 
 impl BatchInserter {
-    pub fn new(table: &TablePlan) -> BatchInserter {
+    pub(crate) fn new(table: &TablePlan) -> BatchInserter {
         BatchInserter::with_target_only(table, &[])
     }
 
     /// Returns an inserter of rows that end with values of `target_only` in native form.
-    pub fn with_target_only(table: &TablePlan, target_only: &[String]) -> BatchInserter {
+    pub(crate) fn with_target_only(table: &TablePlan, target_only: &[String]) -> BatchInserter {
         let rows = table.rows().copied_columns();
         let columns: Vec<InsertColumn> = table
             .target
@@ -98,7 +98,7 @@ impl BatchInserter {
     }
 
     /// Converts all cells of `batch` to SQLite values, row by row.
-    pub fn decode_batch(&self, batch: &RowBatch) -> Result<Vec<SqliteValue>> {
+    pub(crate) fn decode_batch(&self, batch: &RowBatch) -> Result<Vec<SqliteValue>> {
         let cells = batch.cells().zip((0..self.columns.len()).cycle());
         cells
             .map(|(cell, index)| self.decode_value(index, cell))
@@ -106,7 +106,7 @@ impl BatchInserter {
     }
 
     /// Converts a cell of the copied column at the given index to a SQLite value.
-    pub fn decode_value(&self, index: usize, cell: Option<&[u8]>) -> Result<SqliteValue> {
+    pub(crate) fn decode_value(&self, index: usize, cell: Option<&[u8]>) -> Result<SqliteValue> {
         let mut value = self.decode_cell(index, cell)?.to_value();
         if let (Some(notation), SqliteValue::Text(time)) =
             (self.columns[index].notation, &mut value)
@@ -131,22 +131,26 @@ impl BatchInserter {
         })
     }
 
-    pub fn table(&self) -> &str {
+    pub(crate) fn table(&self) -> &str {
         &self.table
     }
 
     /// Returns the target names of the copied columns.
-    pub fn column_names(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn column_names(&self) -> impl Iterator<Item = &str> {
         self.columns.iter().map(|column| column.name.as_str())
     }
 
-    pub fn is_native(&self) -> bool {
+    pub(crate) fn is_native(&self) -> bool {
         self.form == CellForm::Native
     }
 
     /// Inserts `batch` and returns the row count that SQLite reports. After an error some rows may
     /// remain, so the caller must roll back the transaction or a savepoint.
-    pub async fn run(&self, session: &mut SqliteSession, batch: Arc<RowBatch>) -> Result<u64> {
+    pub(crate) async fn run(
+        &self,
+        session: &mut SqliteSession,
+        batch: Arc<RowBatch>,
+    ) -> Result<u64> {
         if batch.columns() != self.columns.len() {
             let what = format!(
                 "table {}: the batch has {} columns, expected {}",

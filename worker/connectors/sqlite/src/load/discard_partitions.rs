@@ -12,7 +12,7 @@ use super::{metadata_tables, trigger_suppression};
 use crate::connection::session::{SqliteSession, args, quote};
 use crate::read::reader::request_clause;
 
-pub async fn delete_partitions(
+pub(crate) async fn delete_partitions(
     mut session: SqliteSession,
     job: &JobUid,
     outdated: &OutdatedPartitions,

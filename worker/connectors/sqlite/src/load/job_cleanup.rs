@@ -15,7 +15,7 @@ use crate::connection::session::{OpenMode, SqliteSession};
 
 /// Runs the resolve task. Idempotent. Returns `(0, 0)` because SQLite has no prepared transactions
 /// to commit or roll back.
-pub async fn resolve_job(path: &Path, work: &ResolveRequest) -> Result<(u32, u32)> {
+pub(crate) async fn resolve_job(path: &Path, work: &ResolveRequest) -> Result<(u32, u32)> {
     let mut session = SqliteSession::open(path, Role::Target, OpenMode::Write, 2).await?;
     let resolved = fence_and_clean_up(&mut session, work).await;
     if resolved.is_err() {

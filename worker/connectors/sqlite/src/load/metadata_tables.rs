@@ -22,18 +22,18 @@ use rusqlite::types::Value;
 
 use crate::connection::session::{SqliteSession, args, bind, cell};
 
-pub const FENCE_TABLE: &str = "sterna_fence";
-pub const LEDGER_TABLE: &str = "sterna_ledger";
-pub const CHECKPOINT_TABLE: &str = "sterna_follow";
+pub(crate) const FENCE_TABLE: &str = "sterna_fence";
+pub(crate) const LEDGER_TABLE: &str = "sterna_ledger";
+pub(crate) const CHECKPOINT_TABLE: &str = "sterna_follow";
 
 /// Returns whether the name belongs to Sterna or SQLite. Such objects are never copied.
-pub fn is_internal_name(table: &str) -> bool {
+pub(crate) fn is_internal_name(table: &str) -> bool {
     let name = table.to_ascii_lowercase();
     name.starts_with("sqlite_") || name.starts_with("sterna_")
 }
 
 /// Creates the metadata tables, or upgrades existing ones.
-pub async fn create_tables(session: &mut SqliteSession) -> Result<()> {
+pub(crate) async fn create_tables(session: &mut SqliteSession) -> Result<()> {
     for sql in [
         "CREATE TABLE IF NOT EXISTS sterna_fence (job CHAR(32) NOT NULL, unit VARCHAR(24) NOT NULL, \
          epoch INT NOT NULL, n BIGINT NOT NULL, session BIGINT, server_start VARCHAR(40), \
@@ -56,7 +56,7 @@ pub async fn create_tables(session: &mut SqliteSession) -> Result<()> {
 }
 
 /// Returns whether the fence and ledger tables exist.
-pub async fn tables_exist(session: &mut SqliteSession) -> Result<bool> {
+pub(crate) async fn tables_exist(session: &mut SqliteSession) -> Result<bool> {
     let sql = "SELECT count(*) FROM sqlite_master WHERE type = 'table' AND name IN (?, ?)";
     let found = session
         .query_i64(sql, args([FENCE_TABLE, LEDGER_TABLE]))
@@ -64,7 +64,10 @@ pub async fn tables_exist(session: &mut SqliteSession) -> Result<bool> {
     Ok(found == Some(2))
 }
 
-pub async fn read_job_records(session: &mut SqliteSession, job: &JobUid) -> Result<JobRecords> {
+pub(crate) async fn read_job_records(
+    session: &mut SqliteSession,
+    job: &JobUid,
+) -> Result<JobRecords> {
     if !tables_exist(session).await? {
         return Ok(JobRecords::default());
     }
@@ -100,7 +103,7 @@ pub(crate) async fn fenced_jobs(session: &mut SqliteSession) -> Result<Vec<JobUi
 
 /// Returns whether the job has started on this target and has not been cleaned up. A worker that
 /// arrives after cleanup must not write.
-pub async fn has_job(session: &mut SqliteSession, job: &JobUid) -> Result<bool> {
+pub(crate) async fn has_job(session: &mut SqliteSession, job: &JobUid) -> Result<bool> {
     let sql = "SELECT count(*) FROM sterna_fence WHERE job = ?";
     let rows = session.query_i64(sql, args([&job.0])).await?;
     Ok(rows.unwrap_or(0) > 0)
@@ -108,7 +111,7 @@ pub async fn has_job(session: &mut SqliteSession, job: &JobUid) -> Result<bool> 
 
 /// Returns whether any partition of the job has started. From then on, a create task must not touch
 /// the tables.
-pub async fn has_partitions(session: &mut SqliteSession, job: &JobUid) -> Result<bool> {
+pub(crate) async fn has_partitions(session: &mut SqliteSession, job: &JobUid) -> Result<bool> {
     let sql = "SELECT count(*) FROM sterna_fence WHERE job = ? AND unit LIKE 'p%'";
     let rows = session.query_i64(sql, args([&job.0])).await?;
     Ok(rows.unwrap_or(0) > 0)
@@ -116,7 +119,7 @@ pub async fn has_partitions(session: &mut SqliteSession, job: &JobUid) -> Result
 
 /// Raises the fence of `unit` to `epoch` in the open write transaction, and fails if it is already
 /// higher. Returns the number of transactions that the work unit has completed.
-pub async fn raise_fence(
+pub(crate) async fn raise_fence(
     session: &mut SqliteSession,
     job: &JobUid,
     unit: &str,
@@ -145,7 +148,7 @@ pub async fn raise_fence(
 
 /// Verifies that the fence is still at `epoch` and counts a completed transaction. Call this within
 /// the transaction that it protects.
-pub async fn confirm_fence(
+pub(crate) async fn confirm_fence(
     session: &mut SqliteSession,
     job: &JobUid,
     unit: &str,
@@ -161,7 +164,10 @@ pub async fn confirm_fence(
 }
 
 /// Returns the epoch that committed the partition, if any.
-pub async fn committed_epoch(session: &mut SqliteSession, txn: &TxnId) -> Result<Option<Epoch>> {
+pub(crate) async fn committed_epoch(
+    session: &mut SqliteSession,
+    txn: &TxnId,
+) -> Result<Option<Epoch>> {
     let sql = "SELECT epoch FROM sterna_ledger WHERE job = ? AND part = ?";
     let mut arguments = args([&txn.job.0]);
     bind(&mut arguments, i64::from(txn.partition.0));
@@ -177,7 +183,7 @@ pub async fn committed_epoch(session: &mut SqliteSession, txn: &TxnId) -> Result
 }
 
 /// Inserts the partition's ledger row. This must be the last statement of its transaction.
-pub async fn insert_ledger_row(
+pub(crate) async fn insert_ledger_row(
     session: &mut SqliteSession,
     txn: &TxnId,
     loaded: &LoadSummary,
@@ -208,7 +214,7 @@ pub async fn insert_ledger_row(
 
 /// Returns the job's checkpoint for each apply lane and the source snapshots recorded for its
 /// partitions.
-pub async fn read_checkpoints(
+pub(crate) async fn read_checkpoints(
     session: &mut SqliteSession,
     job: &JobUid,
 ) -> Result<StoredCheckpoints> {
@@ -232,7 +238,10 @@ async fn has_checkpoint_table(session: &mut SqliteSession) -> Result<bool> {
 }
 
 /// Returns the texts that all jobs store in one lane of the checkpoint table.
-pub async fn read_lane_of_all_jobs(session: &mut SqliteSession, lane: u32) -> Result<Vec<String>> {
+pub(crate) async fn read_lane_of_all_jobs(
+    session: &mut SqliteSession,
+    lane: u32,
+) -> Result<Vec<String>> {
     let mut texts = Vec::new();
     if has_checkpoint_table(session).await? {
         let (sql, lane) = (
@@ -247,7 +256,7 @@ pub async fn read_lane_of_all_jobs(session: &mut SqliteSession, lane: u32) -> Re
 }
 
 /// Returns the job's CDC checkpoint, or `None` if the target has none.
-pub async fn read_checkpoint(
+pub(crate) async fn read_checkpoint(
     session: &mut SqliteSession,
     job: &JobUid,
 ) -> Result<Option<Checkpoint>> {
@@ -258,7 +267,7 @@ pub async fn read_checkpoint(
 }
 
 /// Saves the checkpoint of an apply lane in the transaction that applies its changes.
-pub async fn save_checkpoint(
+pub(crate) async fn save_checkpoint(
     session: &mut SqliteSession,
     job: &JobUid,
     lane: u32,
@@ -273,7 +282,7 @@ pub async fn save_checkpoint(
 }
 
 /// Deletes the job's metadata rows, and drops the tables if no other job uses them.
-pub async fn delete_job(session: &mut SqliteSession, job: &JobUid) -> Result<()> {
+pub(crate) async fn delete_job(session: &mut SqliteSession, job: &JobUid) -> Result<()> {
     let mut tables = vec![FENCE_TABLE, LEDGER_TABLE];
     let exists_sql = "SELECT count(*) FROM sqlite_master WHERE type = 'table' AND name = ?";
     if session
@@ -301,7 +310,11 @@ pub async fn delete_job(session: &mut SqliteSession, job: &JobUid) -> Result<()>
 }
 
 /// Runs a DDL or destructive statement after checking that the worker still holds the task's lease.
-pub async fn run_leased(session: &mut SqliteSession, work: &DdlRequest, sql: &str) -> Result<()> {
+pub(crate) async fn run_leased(
+    session: &mut SqliteSession,
+    work: &DdlRequest,
+    sql: &str,
+) -> Result<()> {
     work.current.still_ours().await?;
     session.run(sql, args([])).await.map(drop)
 }

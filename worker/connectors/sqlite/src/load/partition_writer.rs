@@ -38,7 +38,7 @@ enum SqliteWriterState {
 }
 
 /// The [`TargetWriter`] for SQLite. Dropping it rolls back the open transaction.
-pub struct SqlitePartitionWriter {
+pub(crate) struct SqlitePartitionWriter {
     path: PathBuf,
     txn: TxnId,
     unit: String,
@@ -59,7 +59,7 @@ fn key_violation_message(table: &TableSchema) -> String {
 }
 
 impl SqlitePartitionWriter {
-    pub fn new(path: PathBuf, txn: TxnId, table: &TablePlan) -> SqlitePartitionWriter {
+    pub(crate) fn new(path: PathBuf, txn: TxnId, table: &TablePlan) -> SqlitePartitionWriter {
         SqlitePartitionWriter {
             path,
             unit: WorkUnit::Partition(txn.partition).to_string(),

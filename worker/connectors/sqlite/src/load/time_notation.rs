@@ -14,7 +14,7 @@ const KEY_SAMPLE_ROWS: u32 = 100_000;
 /// Reads the notation of the target columns that hold the application's times: those that the plan
 /// marks, and those that Sterna did not declare. Every writer must call this, because a row with a
 /// time in its key is found only in the notation in which it was written.
-pub async fn sample(session: &mut SqliteSession, table: &mut TablePlan) -> Result<()> {
+pub(crate) async fn sample(session: &mut SqliteSession, table: &mut TablePlan) -> Result<()> {
     use CanonicalType as T;
     if table.form != CellForm::Canonical {
         return Ok(());
@@ -93,13 +93,13 @@ async fn sample_column(
 
 /// The fixed length of a column's fractional seconds.
 #[derive(Clone, Copy)]
-pub struct TimeNotation {
+pub(crate) struct TimeNotation {
     digits: usize,
     pads_whole_seconds: bool,
 }
 
 impl TimeNotation {
-    pub fn from_column(target: &Column) -> Option<TimeNotation> {
+    pub(crate) fn from_column(target: &Column) -> Option<TimeNotation> {
         let digits = match target.stored_as? {
             StoredForm::Milliseconds => 3,
             StoredForm::Microseconds => 6,
@@ -112,7 +112,7 @@ impl TimeNotation {
     }
 
     /// Pads a time that has no trailing zeros in its fraction.
-    pub fn pad(self, time: &mut Vec<u8>) {
+    pub(crate) fn pad(self, time: &mut Vec<u8>) {
         if !time.last().is_some_and(u8::is_ascii_digit) {
             return;
         }

@@ -15,7 +15,7 @@ use crate::connection::session::{SqliteSession, args, quote};
 
 /// Counts the rows whose index keys are too long for engine `to`. Returns no checks if the source
 /// cannot be opened.
-pub async fn check_key_lengths(
+pub(crate) async fn check_key_lengths(
     file: &SqliteConnector,
     tables: &[TableSchema],
     to: Engine,

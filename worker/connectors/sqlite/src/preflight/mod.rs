@@ -49,7 +49,7 @@ struct SqliteCheckContext<'a> {
 }
 
 /// Runs all preflight checks for the role given in `request`.
-pub async fn run_checks(file: &SqliteConnector, request: &CheckRequest) -> Vec<Check> {
+pub(crate) async fn run_checks(file: &SqliteConnector, request: &CheckRequest) -> Vec<Check> {
     let end = match request.role {
         Role::Source => CheckScope::Source,
         Role::Target => CheckScope::Target,

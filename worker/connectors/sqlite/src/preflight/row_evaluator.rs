@@ -14,7 +14,7 @@ use crate::catalog::value_conversion::read_canonical;
 use crate::connection::session::quote;
 use crate::connection::value_types::SqliteValueRef;
 
-pub struct SqliteEvaluator;
+pub(crate) struct SqliteEvaluator;
 
 #[async_trait]
 impl RowEvaluator for SqliteEvaluator {

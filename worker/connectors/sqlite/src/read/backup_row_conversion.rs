@@ -91,7 +91,7 @@ fn for_each_row<E>(
 }
 
 /// Returns a function that converts batches of native cells to canonical cells.
-pub fn canonical_converter(request: &ReadRequest) -> Result<BatchConverter> {
+pub(crate) fn canonical_converter(request: &ReadRequest) -> Result<BatchConverter> {
     let (layout, list) = SqliteRowDecoder::for_subquery(request, false, 0)?;
     let converter = CastEvaluator::new(&request.table, &list).map_err(conversion_error)?;
     Ok(Box::new(move |batch| {
@@ -109,7 +109,7 @@ pub fn canonical_converter(request: &ReadRequest) -> Result<BatchConverter> {
 
 /// Infers column types from sample `rows` and returns notes for the user. For another target
 /// engine, a primary key that contains NULL becomes a unique index.
-pub fn infer_backup_types(
+pub(crate) fn infer_backup_types(
     table: &mut TableSchema,
     rows: &[RowBatch],
     spec: &JobSpec,

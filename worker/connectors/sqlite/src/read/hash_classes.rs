@@ -17,7 +17,7 @@ use crate::connection::value_types::SqliteRowAccess;
 
 /// Proposes classes by all columns but floating-point ones, in which a trigger can see `-0.0` where
 /// the table stores `0`.
-pub fn sample(table: &TableSchema, buckets: u32) -> KeySample {
+pub(crate) fn sample(table: &TableSchema, buckets: u32) -> KeySample {
     propose_classes(table, buckets, |column| {
         let is_float = matches!(
             column.canonical,
@@ -28,7 +28,7 @@ pub fn sample(table: &TableSchema, buckets: u32) -> KeySample {
 }
 
 /// The classes that a read request selects.
-pub struct ClassFilter {
+pub(crate) struct ClassFilter {
     hash: RowHash,
     /// Indexes of the hashed columns among the copied ones.
     hashed: Vec<usize>,
@@ -37,7 +37,7 @@ pub struct ClassFilter {
 
 impl ClassFilter {
     /// Returns `None` if the request selects key ranges or the whole table.
-    pub fn from_request(request: &ReadRequest) -> Result<Option<ClassFilter>> {
+    pub(crate) fn from_request(request: &ReadRequest) -> Result<Option<ClassFilter>> {
         let Some(hash) = request
             .key
             .row_hash()
@@ -65,7 +65,11 @@ impl ClassFilter {
         }))
     }
 
-    pub fn selects(&self, decoder: &SqliteRowDecoder, row: &impl SqliteRowAccess) -> Result<bool> {
+    pub(crate) fn selects(
+        &self,
+        decoder: &SqliteRowDecoder,
+        row: &impl SqliteRowAccess,
+    ) -> Result<bool> {
         let class = self
             .hash
             .class_of(decoder.decode_columns(row, &self.hashed)?.cells());

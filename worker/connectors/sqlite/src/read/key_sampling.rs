@@ -22,7 +22,7 @@ const STEPS_PER_SAMPLED_KEY: u64 = 64;
 
 /// Finds bounds that split `table` into about `buckets` buckets, by `rowid` if given and otherwise
 /// by primary key.
-pub async fn sample_table(
+pub(crate) async fn sample_table(
     mut session: SqliteSession,
     table: TableSchema,
     rowid: Option<String>,
@@ -164,7 +164,7 @@ async fn stepped_bounds(
 /// Estimates the rows and bytes of a table, for partition sizing and progress only. A small
 /// database is measured in full, a medium one is counted and sampled, and a large one is only
 /// sampled.
-pub async fn estimate_size(
+pub(crate) async fn estimate_size(
     session: &mut SqliteSession,
     table: &TableSchema,
     file_bytes: u64,

@@ -23,7 +23,7 @@ use crate::connection::session::quote;
 use crate::connection::value_types::{SqliteRowAccess, SqliteValueRef};
 
 /// Converts the result rows of a `SELECT` on one table to native or canonical cells.
-pub struct SqliteRowDecoder {
+pub(crate) struct SqliteRowDecoder {
     table: String,
     form: CellForm,
     columns: Vec<ReadColumn>,
@@ -53,19 +53,22 @@ struct ReadColumn {
 
 /// Returns the alias of a table column in a subquery. The original name is unsafe: SQLite renames
 /// subquery columns called `true` or `false`, and it could clash with a change table column.
-pub fn subquery_alias(name: &str) -> String {
+pub(crate) fn subquery_alias(name: &str) -> String {
     quote(&format!("_{name}"))
 }
 
 impl SqliteRowDecoder {
     /// Returns the decoder and `SELECT` list for `request`. The table must have the alias `s`.
-    pub fn new(request: &ReadRequest, wide_text: bool) -> Result<(SqliteRowDecoder, Vec<String>)> {
+    pub(crate) fn new(
+        request: &ReadRequest,
+        wide_text: bool,
+    ) -> Result<(SqliteRowDecoder, Vec<String>)> {
         SqliteRowDecoder::build(request, wide_text, 0, |name| format!("s.{}", quote(name)))
     }
 
     /// Returns the decoder and `SELECT` list for a subquery `o` whose columns are named by
     /// [`subquery_alias`]. `base` is the number of preceding columns in the `SELECT` list.
-    pub fn for_subquery(
+    pub(crate) fn for_subquery(
         request: &ReadRequest,
         wide_text: bool,
         base: usize,
@@ -132,12 +135,12 @@ impl SqliteRowDecoder {
     }
 
     /// Returns the number of cells per row.
-    pub fn width(&self) -> usize {
+    pub(crate) fn width(&self) -> usize {
         self.columns.len()
     }
 
     /// Returns whether `row` has a mismatched value that must be converted by SQLite's `CAST`.
-    pub fn needs_conversion(&self, row: &impl SqliteRowAccess) -> bool {
+    pub(crate) fn needs_conversion(&self, row: &impl SqliteRowAccess) -> bool {
         let is_mismatch = |(index, column): (usize, &ReadColumn)| {
             let fits = |stored| column.check(stored).is_ok();
             column.cast_index.is_some() && !row.value_at(self.base + index).is_ok_and(fits)
@@ -146,12 +149,12 @@ impl SqliteRowDecoder {
     }
 
     /// Converts `row` and appends it to `batch`.
-    pub fn append(&self, row: &impl SqliteRowAccess, batch: &mut RowBatch) -> Result<()> {
+    pub(crate) fn append(&self, row: &impl SqliteRowAccess, batch: &mut RowBatch) -> Result<()> {
         (0..self.columns.len()).try_for_each(|index| self.push_cell(row, index, batch))
     }
 
     /// Converts only the copied columns at `indexes`.
-    pub fn decode_columns(
+    pub(crate) fn decode_columns(
         &self,
         row: &impl SqliteRowAccess,
         indexes: &[usize],
@@ -300,7 +303,7 @@ enum ValueMismatch {
 type CellResult<T> = std::result::Result<T, ValueMismatch>;
 
 /// Returns the decoder of a source column's tagged cells for an assessment.
-pub fn cell_decoder(column: &Column, losses: &[PossibleLoss]) -> CellDecoder {
+pub(crate) fn cell_decoder(column: &Column, losses: &[PossibleLoss]) -> CellDecoder {
     let column = ReadColumn {
         replace_invalid_utf8: false,
         ..ReadColumn::new(column, &column.canonical, Some(losses))

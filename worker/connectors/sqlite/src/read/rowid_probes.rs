@@ -15,7 +15,7 @@ use crate::connection::session::{SqliteSession, quote};
 const WINDOW_ROWS: u64 = 32;
 
 /// Returns the bounds of about `buckets` rowid ranges with similar row counts.
-pub async fn rowid_bounds(
+pub(crate) async fn rowid_bounds(
     session: &mut SqliteSession,
     table: &TableSchema,
     rowid: &str,

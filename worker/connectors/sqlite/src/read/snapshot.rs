@@ -25,7 +25,7 @@ use crate::connection::session::{OpenMode, SqliteSession};
 
 /// A consistent view of a SQLite database: either open read transactions, or a change marker that
 /// must stay the same.
-pub enum SqliteSnapshot {
+pub(crate) enum SqliteSnapshot {
     Held(Arc<SnapshotPool<SqliteSession>>),
     /// Read transactions on a copy that has no name any more.
     Copied(Arc<SnapshotPool<SqliteSession>>),
@@ -36,7 +36,10 @@ pub enum SqliteSnapshot {
     },
 }
 
-pub async fn open_snapshot(path: &Path, request: &SnapshotRequest) -> Result<SqliteSnapshot> {
+pub(crate) async fn open_snapshot(
+    path: &Path,
+    request: &SnapshotRequest,
+) -> Result<SqliteSnapshot> {
     let mut first = open_snapshot_session(path).await?;
     let is_wal = first.is_wal_mode().await?;
     if request.protected.is_empty() && !is_wal {

@@ -22,7 +22,7 @@ const MTIME_GRANULARITY: Duration = Duration::from_millis(50);
 const STABILIZE_ATTEMPTS: u32 = 10;
 
 /// Returns a marker that changes whenever a transaction commits in the database at `path`.
-pub async fn change_marker(path: &Path) -> Result<WriteCounters> {
+pub(crate) async fn change_marker(path: &Path) -> Result<WriteCounters> {
     let path = path.to_owned();
     let shown = path.display().to_string();
     let state = tokio::task::spawn_blocking(move || read_stable_state(&path)).await;

@@ -19,7 +19,7 @@ use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
 
 /// Changes table definitions and suspension state. Use it only while no row changes are buffered.
-pub struct TableEditor<'s, 'a> {
+pub(crate) struct TableEditor<'s, 'a> {
     pub(super) session: &'s mut ApplySession<'a>,
     pub(super) checkpoints: &'s mut Checkpointer,
     pub(super) cascades: &'s mut CascadeTracker,
@@ -27,7 +27,7 @@ pub struct TableEditor<'s, 'a> {
 
 impl TableEditor<'_, '_> {
     /// Detaches the target partitions that were removed from their table on the source.
-    pub async fn detach_removed_partitions(&mut self, ctx: &TaskContext) -> Result<()> {
+    pub(crate) async fn detach_removed_partitions(&mut self, ctx: &TaskContext) -> Result<()> {
         if self.checkpoints.committed().apart.aside.is_empty() {
             return Ok(());
         }
@@ -62,7 +62,10 @@ impl TableEditor<'_, '_> {
     }
 
     /// Records the source tables that match the job's patterns but are not in its plan.
-    pub async fn record_new_tables(&mut self, new_table_names: BTreeSet<String>) -> Result<()> {
+    pub(crate) async fn record_new_tables(
+        &mut self,
+        new_table_names: BTreeSet<String>,
+    ) -> Result<()> {
         self.checkpoints.pending.apart.newcomers = new_table_names;
         if self.checkpoints.pending.apart == self.checkpoints.committed().apart {
             Ok(())
@@ -72,12 +75,12 @@ impl TableEditor<'_, '_> {
     }
 
     /// Commits the pending checkpoint and schema state.
-    pub async fn commit(&mut self) -> Result<()> {
+    pub(crate) async fn commit(&mut self) -> Result<()> {
         self.checkpoints.commit(self.session).await
     }
 
     /// Alters target tables in place. Returns the error with which the target rejects that, if it does.
-    pub async fn alter_tables(
+    pub(crate) async fn alter_tables(
         &mut self,
         ctx: &TaskContext,
         request: &SchemaAlteration,
@@ -99,7 +102,10 @@ impl TableEditor<'_, '_> {
     }
 
     /// Returns the statements that [`Self::alter_tables`] would run. An error closes the session.
-    pub async fn alteration_sql(&mut self, request: &SchemaAlteration) -> Result<Vec<String>> {
+    pub(crate) async fn alteration_sql(
+        &mut self,
+        request: &SchemaAlteration,
+    ) -> Result<Vec<String>> {
         self.session
             .applier
             .lock()
@@ -109,7 +115,7 @@ impl TableEditor<'_, '_> {
     }
 
     /// Records that reloaded copies are about to replace their tables.
-    pub async fn begin_swap(&mut self, joining: PendingSwap) -> Result<()> {
+    pub(crate) async fn begin_swap(&mut self, joining: PendingSwap) -> Result<()> {
         for no in joining.tables.keys() {
             // Stop replicating to the old copy while the outcome of the swap is unknown.
             let suspension = TableSuspension {
@@ -128,7 +134,7 @@ impl TableEditor<'_, '_> {
     }
 
     /// Resumes replication to the old copies after a swap that replaced no table.
-    pub async fn abort_swap(&mut self) -> Result<()> {
+    pub(crate) async fn abort_swap(&mut self) -> Result<()> {
         self.checkpoints.pending.joining = None;
         self.checkpoints
             .pending
@@ -139,13 +145,13 @@ impl TableEditor<'_, '_> {
     }
 
     /// Replaces target tables with their reloaded copies.
-    pub async fn swap(&mut self, tables: &[TableSwap], guard: &dyn SwapGuard) -> Result<()> {
+    pub(crate) async fn swap(&mut self, tables: &[TableSwap], guard: &dyn SwapGuard) -> Result<()> {
         let mut applier = self.session.applier.lock().await;
         applier.exchange_guarded(tables, Some(guard)).await
     }
 
     /// Records that the reloaded copies are in place and resumes their replication.
-    pub async fn finish_swap(
+    pub(crate) async fn finish_swap(
         &mut self,
         ctx: &TaskContext,
         dropped_foreign_keys: Vec<String>,

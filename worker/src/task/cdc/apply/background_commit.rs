@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 /// A commit in progress. Dropping it leaves the commit in doubt.
-pub struct BackgroundCommit {
+pub(super) struct BackgroundCommit {
     task: JoinSet<BatchResult<Duration>>,
     /// The checkpoint that is being committed.
     pub checkpoint: Checkpoint,
@@ -25,7 +25,7 @@ pub struct BackgroundCommit {
 
 impl BackgroundCommit {
     /// Starts committing `batch` with `checkpoint`, whose stored form is in `lanes`.
-    pub fn start(
+    pub(super) fn start(
         mut applier: OwnedMutexGuard<Box<dyn TargetApplier>>,
         batch: Vec<TableChanges>,
         checkpoint: Checkpoint,
@@ -44,7 +44,7 @@ impl BackgroundCommit {
     }
 
     /// Waits for the commit and returns its duration. Cancel safe.
-    pub async fn wait(&mut self) -> BatchResult<Duration> {
+    pub(super) async fn wait(&mut self) -> BatchResult<Duration> {
         let what = match self.task.join_next().await {
             Some(Ok(result)) => return result,
             Some(Err(ended)) => ended.to_string(),
@@ -55,7 +55,7 @@ impl BackgroundCommit {
 }
 
 /// Commits the target transaction together with the checkpoints in `lanes`.
-pub async fn commit(applier: &mut dyn TargetApplier, lanes: &[(u32, String)]) -> Result<()> {
+pub(super) async fn commit(applier: &mut dyn TargetApplier, lanes: &[(u32, String)]) -> Result<()> {
     fault_injection::point(Fault::FollowBeforeCommit).await?;
     applier.commit(lanes).await?;
     fault_injection::point(Fault::FollowAfterCommit).await

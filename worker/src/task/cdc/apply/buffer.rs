@@ -25,15 +25,15 @@ use connector_base::{CdcSource, Connector, Error, LookupSnapshot, Result};
 
 use super::alter_and_swap_tables::TableEditor;
 use super::background_commit::BackgroundCommit;
-pub use super::cascade_tracker::unlogged_cascades;
+pub(crate) use super::cascade_tracker::unlogged_cascades;
 use super::cascade_tracker::{CascadeTracker, unfiltered_changes};
 use super::cascade_writer::CascadeWriter;
 use super::checkpoint::Checkpointer;
-pub use super::checkpoint::open_for_spooling;
+pub(crate) use super::checkpoint::open_for_spooling;
 use super::deferrable_keys::{HeldRows, Released};
 use super::keyless_snapshot_filter::KeylessSnapshots;
 use super::target_session::{self, ApplySession, RowKey};
-pub use super::target_session::{spool_session, take_fence};
+pub(crate) use super::target_session::{spool_session, take_fence};
 use super::toast_reread::Rereader;
 use super::unique_conflicts::DisplacingApplier;
 use super::{foreign_rows, table_errors, text_keys};
@@ -51,7 +51,7 @@ const UNINDEXED_PATCHES_MAX: usize = 4;
 
 /// The work that a commit caused on the target, for throttling.
 #[derive(Clone, Copy)]
-pub struct CommitCost {
+pub(crate) struct CommitCost {
     pub duration: Duration,
     /// The number of rows and bytes.
     pub size: (u64, u64),
@@ -71,7 +71,7 @@ struct BatchSummary {
 }
 
 /// Buffers source changes and applies them through one target session.
-pub struct ApplyBuffer<'a> {
+pub(crate) struct ApplyBuffer<'a> {
     ctx: &'a TaskContext,
     session: ApplySession<'a>,
     pub(crate) checkpoints: Checkpointer,
@@ -109,7 +109,7 @@ pub struct ApplyBuffer<'a> {
 
 impl<'a> ApplyBuffer<'a> {
     /// Takes the CDC fence and resumes at the target's checkpoint, or at `from` if there is none.
-    pub async fn open(
+    pub(crate) async fn open(
         ctx: &'a TaskContext,
         strict: bool,
         from: &StartPosition,
@@ -174,13 +174,17 @@ impl<'a> ApplyBuffer<'a> {
     }
 
     /// Sets the snapshot for re-reading omitted values, and the tables to apply in log order.
-    pub fn prepare(&mut self, snapshot: Option<LookupSnapshot>, ordered_tables: BTreeSet<TableNo>) {
+    pub(crate) fn prepare(
+        &mut self,
+        snapshot: Option<LookupSnapshot>,
+        ordered_tables: BTreeSet<TableNo>,
+    ) {
         self.rereader.set_snapshot(snapshot);
         self.ordered_tables = ordered_tables;
     }
 
     /// Records whether the next stream is the spool.
-    pub fn set_spooled(&mut self, is_spooled: bool) {
+    pub(crate) fn set_spooled(&mut self, is_spooled: bool) {
         for table in self.session.tables.values_mut() {
             table.set_spooled(is_spooled);
         }
@@ -188,7 +192,7 @@ impl<'a> ApplyBuffer<'a> {
 
     /// Rewinds the buffer to its checkpoint and returns it, if its session is usable and may hold the
     /// target-only values of displaced rows. No commit may be in progress or in doubt.
-    pub async fn keep_for_next_stream(mut self: Box<Self>) -> Option<Box<Self>> {
+    pub(crate) async fn keep_for_next_stream(mut self: Box<Self>) -> Option<Box<Self>> {
         if !self.displaces || self.is_outdated {
             return None;
         }
@@ -205,7 +209,7 @@ impl<'a> ApplyBuffer<'a> {
         Some(self)
     }
 
-    pub fn table_editor(&mut self) -> TableEditor<'_, 'a> {
+    pub(crate) fn table_editor(&mut self) -> TableEditor<'_, 'a> {
         TableEditor {
             session: &mut self.session,
             checkpoints: &mut self.checkpoints,
@@ -223,41 +227,41 @@ impl<'a> ApplyBuffer<'a> {
     }
 
     /// Returns the table whose net changes were rejected but may succeed in log order.
-    pub fn order_conflict(&self) -> Option<TableNo> {
+    pub(crate) fn order_conflict(&self) -> Option<TableNo> {
         self.order_conflict
     }
 
     /// Returns the committed checkpoint.
-    pub fn checkpoint(&self) -> &Checkpoint {
+    pub(crate) fn checkpoint(&self) -> &Checkpoint {
         self.checkpoints.committed()
     }
 
     /// Returns the checkpoint that the next commit writes.
-    pub fn pending(&self) -> &Checkpoint {
+    pub(crate) fn pending(&self) -> &Checkpoint {
         &self.checkpoints.pending
     }
 
     /// Returns whether a commit is running in the background.
-    pub fn is_committing(&self) -> bool {
+    pub(crate) fn is_committing(&self) -> bool {
         self.committing.is_some()
     }
 
     /// Returns the job's plan with the table definitions at the checkpoint.
-    pub fn job_plan(&self) -> &Arc<Plan> {
+    pub(crate) fn job_plan(&self) -> &Arc<Plan> {
         &self.session.plan
     }
 
     /// Returns the current plans of all tables, in table number order.
-    pub fn plans(&self) -> &[TablePlan] {
+    pub(crate) fn plans(&self) -> &[TablePlan] {
         self.session.plans()
     }
 
-    pub fn plan(&self, no: TableNo) -> Option<&TablePlan> {
+    pub(crate) fn plan(&self, no: TableNo) -> Option<&TablePlan> {
         self.session.plan(no)
     }
 
     /// Returns the plans without the tables dropped on the source, whose names new tables may reuse.
-    pub fn existing_plans(&self) -> Vec<&TablePlan> {
+    pub(crate) fn existing_plans(&self) -> Vec<&TablePlan> {
         let suspended = &self.checkpoints.pending.apart.aside;
         let is_dropped = |no: &TableNo| {
             suspended
@@ -269,14 +273,14 @@ impl<'a> ApplyBuffer<'a> {
     }
 
     /// Returns the target definitions of the suspended tables.
-    pub fn suspended_targets(&self) -> Arc<[TableSchema]> {
+    pub(crate) fn suspended_targets(&self) -> Arc<[TableSchema]> {
         let suspended = self.checkpoints.pending.apart.aside.keys();
         let plans = suspended.filter_map(|no| self.plan(*no));
         plans.map(|plan| plan.target.clone()).collect()
     }
 
     /// Returns whether any change is buffered or uncommitted.
-    pub fn has_work(&self) -> bool {
+    pub(crate) fn has_work(&self) -> bool {
         self.session.in_transaction
             || self.is_committing()
             || self.cascades.has_pending()
@@ -284,7 +288,7 @@ impl<'a> ApplyBuffer<'a> {
     }
 
     /// Returns whether the buffer must be committed at the end of the source transaction.
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         if self.keeps_transactions {
             return self.session.uncommitted_bytes >= limits::APPLY_BUFFER_BYTES;
         }
@@ -296,22 +300,22 @@ impl<'a> ApplyBuffer<'a> {
 
     /// Returns how long a lagging task gathers this batch. Each table adds a millisecond, because
     /// the target parses and plans its statements however few rows they have.
-    pub fn linger(&self) -> Duration {
+    pub(crate) fn linger(&self) -> Duration {
         Duration::from_millis(limits::FOLLOW_LINGER_MS + self.nets.len() as u64)
     }
 
     /// Returns whether to commit now. An incremental backup waits until it can write a large file.
-    pub fn should_commit(&self) -> bool {
+    pub(crate) fn should_commit(&self) -> bool {
         self.has_work() && (!self.keeps_transactions || self.is_full())
     }
 
     /// Returns whether the pending position covers all rows that were read ahead of the log.
-    pub fn covers_rereads(&self) -> bool {
+    pub(crate) fn covers_rereads(&self) -> bool {
         self.rereader.is_covered_by(self.pending().position.order)
     }
 
     /// Starts a source transaction.
-    pub fn begin_transaction(
+    pub(crate) fn begin_transaction(
         &mut self,
         source: &dyn Connector,
         origin: &SourceTransaction,
@@ -323,7 +327,11 @@ impl<'a> ApplyBuffer<'a> {
     }
 
     /// Buffers row changes of the current source transaction, and flushes at the memory limit.
-    pub async fn add_batch(&mut self, source: &dyn Connector, batch: ChangeBatch) -> Result<()> {
+    pub(crate) async fn add_batch(
+        &mut self,
+        source: &dyn Connector,
+        batch: ChangeBatch,
+    ) -> Result<()> {
         let no = batch.table;
         if self.session.is_deferred(no)
             || self.keyless.skips(source, no)?
@@ -515,7 +523,11 @@ impl<'a> ApplyBuffer<'a> {
     }
 
     /// Ends the source transaction, which committed at `position` with the timestamp `logged_at`.
-    pub async fn end_transaction(&mut self, position: Position, logged_at: Millis) -> Result<()> {
+    pub(crate) async fn end_transaction(
+        &mut self,
+        position: Position,
+        logged_at: Millis,
+    ) -> Result<()> {
         if !self.deferred.is_empty() {
             Box::pin(self.release_held_rows()).await?;
         }
@@ -531,7 +543,7 @@ impl<'a> ApplyBuffer<'a> {
     }
 
     /// Advances over a part of the log that has no changes to apply.
-    pub fn advance(&mut self, position: Position) {
+    pub(crate) fn advance(&mut self, position: Position) {
         self.checkpoints.advance(position);
         self.rereader
             .advance(self.checkpoints.pending.position.order);
@@ -672,7 +684,7 @@ impl<'a> ApplyBuffer<'a> {
 
     /// Starts committing the buffered changes together with the checkpoint. Until
     /// [`Self::finish_commit`], the buffer may only be given further events.
-    pub async fn start_commit(&mut self) -> Result<()> {
+    pub(crate) async fn start_commit(&mut self) -> Result<()> {
         self.wait_for_commit().await?;
         let started = Instant::now();
         let size = (self.checkpoints.uncommitted_rows(), self.bytes as u64);
@@ -700,7 +712,7 @@ impl<'a> ApplyBuffer<'a> {
     }
 
     /// Waits until no commit is in progress. Cancel safe.
-    pub async fn wait_for_commit(&mut self) -> Result<()> {
+    pub(crate) async fn wait_for_commit(&mut self) -> Result<()> {
         let Some(committing) = &mut self.committing else {
             return Ok(());
         };
@@ -716,13 +728,13 @@ impl<'a> ApplyBuffer<'a> {
     }
 
     /// Waits for the last commit that was started, and returns its cost once.
-    pub async fn finish_commit(&mut self) -> Result<Option<CommitCost>> {
+    pub(crate) async fn finish_commit(&mut self) -> Result<Option<CommitCost>> {
         self.wait_for_commit().await?;
         Ok(self.committed.take())
     }
 
     /// Fails if the session could not commit. With work pending, the next commit shows that instead.
-    pub async fn check_session(&mut self) -> Result<()> {
+    pub(crate) async fn check_session(&mut self) -> Result<()> {
         if self.has_work() {
             return Ok(());
         }
@@ -730,13 +742,13 @@ impl<'a> ApplyBuffer<'a> {
     }
 
     /// Commits a checkpoint after a DDL statement. Later changes need a new buffer.
-    pub async fn commit_ddl(&mut self, to: &Position) -> Result<()> {
+    pub(crate) async fn commit_ddl(&mut self, to: &Position) -> Result<()> {
         self.advance(to.clone());
         self.checkpoints.commit(&mut self.session).await
     }
 
     /// Returns the final checkpoint once all changes up to the end position are committed.
-    pub async fn finish(&mut self) -> Result<Checkpoint> {
+    pub(crate) async fn finish(&mut self) -> Result<Checkpoint> {
         if self.checkpoints.pending.clock != self.checkpoint().clock {
             // An archive records the later end time even if nothing changed since the last attempt.
             self.checkpoints.commit(&mut self.session).await?;

@@ -14,7 +14,7 @@ use super::cascade_writer::{CascadeWriter, to_batch, to_rows, update_rows};
 
 /// Copies the children affected by the `applied` actions. Returns the end of the log after the last
 /// read, or `None` if nothing was read.
-pub async fn recopy_children(
+pub(crate) async fn recopy_children(
     writer: &mut CascadeWriter<'_, '_>,
     source: &dyn CdcSource,
     applied: &PendingCascades,

@@ -38,7 +38,7 @@ use crate::task::cdc::row_transform::{ReplicatedTable, ReplicatedTables, RowChan
 const TRACKED_VALUES_MAX: usize = 2_000_000;
 
 /// Returns the foreign keys whose actions the source does not log, and the job reproduces.
-pub async fn unlogged_cascades(ctx: &TaskContext, tables: &[TablePlan]) -> Result<Cascades> {
+pub(crate) async fn unlogged_cascades(ctx: &TaskContext, tables: &[TablePlan]) -> Result<Cascades> {
     let cascades = Cascades::of(tables);
     if cascades.keys().is_empty() || ctx.source()?.followable()?.logs_cascades().await? {
         return Ok(Cascades::default());
@@ -67,7 +67,7 @@ pub async fn unlogged_cascades(ctx: &TaskContext, tables: &[TablePlan]) -> Resul
 
 /// The unlogged foreign key actions that have not been replayed yet.
 #[derive(Default)]
-pub struct CascadeTracker {
+pub(crate) struct CascadeTracker {
     pub foreign_keys: Cascades,
     /// The numbers of the watched text keys, by child table.
     pub text_keys: BTreeMap<TableNo, Vec<usize>>,
@@ -88,7 +88,7 @@ pub struct CascadeTracker {
 
 /// The parent keys that a replay has seen disappear.
 #[derive(Default)]
-pub struct VacatedKeys {
+pub(crate) struct VacatedKeys {
     /// Hashes of the foreign key number and values of deleted parents left to orphan cleanup.
     deferred: HashSet<u64>,
     /// Hashes of the foreign key number and values that a parent gave up during catch-up.
@@ -99,7 +99,7 @@ pub struct VacatedKeys {
 }
 
 impl CascadeTracker {
-    pub fn new(foreign_keys: Cascades, plan: &Plan, spec: &JobSpec) -> Self {
+    pub(crate) fn new(foreign_keys: Cascades, plan: &Plan, spec: &JobSpec) -> Self {
         Self {
             text_keys: text_keys::watched(plan, spec, &foreign_keys),
             foreign_keys,
@@ -109,7 +109,7 @@ impl CascadeTracker {
     }
 
     /// Forgets the changes that were seen.
-    pub fn reset(&mut self) {
+    pub(crate) fn reset(&mut self) {
         self.take_pending();
         self.written_text.clear();
         self.history = VacatedKeys::default();
@@ -117,7 +117,11 @@ impl CascadeTracker {
 
     /// Records the parent values that `actions` remove from child rows, and the affected tables in
     /// `checkpoint`.
-    pub fn record_vacated(&mut self, actions: &PendingCascades, checkpoint: &mut Checkpoint) {
+    pub(crate) fn record_vacated(
+        &mut self,
+        actions: &PendingCascades,
+        checkpoint: &mut Checkpoint,
+    ) {
         let vacated = &mut self.history.vacated;
         for ((number, _), values) in actions {
             let child = self.foreign_keys.keys()[*number].child;
@@ -132,24 +136,28 @@ impl CascadeTracker {
     }
 
     /// Returns whether another parent had these values since the initial copy began.
-    pub fn was_vacated(&self, number: usize, values: &OwnedRow) -> bool {
+    pub(crate) fn was_vacated(&self, number: usize, values: &OwnedRow) -> bool {
         let vacated = &self.history.vacated;
         vacated.contains(&vacated.hasher().hash_one((&number, values)))
     }
 
     /// Returns whether the replay may have left the delete of this parent to orphan cleanup.
-    pub fn may_be_deleted(&self, number: usize, values: &OwnedRow) -> bool {
+    pub(crate) fn may_be_deleted(&self, number: usize, values: &OwnedRow) -> bool {
         let deferred = &self.history.deferred;
         self.history.is_incomplete
             || deferred.contains(&deferred.hasher().hash_one((number, values)))
     }
 
-    pub fn has_pending(&self) -> bool {
+    pub(crate) fn has_pending(&self) -> bool {
         !self.pending.is_empty() || !self.written_text.is_empty()
     }
 
     /// Returns the values that a change newly references through the table's watched text keys.
-    pub fn text_values(&self, no: TableNo, image: Option<&RowChange>) -> Vec<(usize, OwnedRow)> {
+    pub(crate) fn text_values(
+        &self,
+        no: TableNo,
+        image: Option<&RowChange>,
+    ) -> Vec<(usize, OwnedRow)> {
         let referenced = |number: &usize| {
             let (image, columns) = (image?, &self.foreign_keys.keys()[*number].columns);
             let values = project_row(image.new.as_ref()?, columns);
@@ -168,12 +176,17 @@ impl CascadeTracker {
     }
 
     /// Returns whether the pending actions may change rows of the table.
-    pub fn affects(&self, table: TableNo) -> bool {
+    pub(crate) fn affects(&self, table: TableNo) -> bool {
         self.affected.contains(&table)
     }
 
     /// Returns the actions that a change triggered. `checked` is whether the source enforced foreign keys.
-    pub fn triggered_by(&self, no: TableNo, image: &RowChange, checked: bool) -> PendingCascades {
+    pub(crate) fn triggered_by(
+        &self,
+        no: TableNo,
+        image: &RowChange,
+        checked: bool,
+    ) -> PendingCascades {
         let mut actions = PendingCascades::new();
         if let Some(old) = image.old.as_ref().filter(|_| checked) {
             let change = (old, image.new.as_ref());
@@ -183,7 +196,7 @@ impl CascadeTracker {
     }
 
     /// Returns whether the pending actions must run before this change is buffered.
-    pub fn must_run_before(
+    pub(crate) fn must_run_before(
         &self,
         tables: &ReplicatedTables,
         no: TableNo,
@@ -252,7 +265,7 @@ impl CascadeTracker {
     }
 
     /// Adds actions to run after the buffered changes. Returns their size in bytes.
-    pub fn schedule(&mut self, actions: PendingCascades) -> usize {
+    pub(crate) fn schedule(&mut self, actions: PendingCascades) -> usize {
         let mut bytes = 0;
         for ((number, action), values) in actions {
             let child = self.foreign_keys.keys()[number].child;
@@ -270,14 +283,14 @@ impl CascadeTracker {
     }
 
     /// Removes and returns the pending actions.
-    pub fn take_pending(&mut self) -> PendingCascades {
+    pub(crate) fn take_pending(&mut self) -> PendingCascades {
         self.affected.clear();
         std::mem::take(&mut self.pending)
     }
 
     /// Removes the delete actions that catch-up leaves to orphan cleanup, because the child rows may be
     /// newer than the delete.
-    pub fn defer(&mut self, actions: &mut PendingCascades, keyless: &KeylessSnapshots) {
+    pub(crate) fn defer(&mut self, actions: &mut PendingCascades, keyless: &KeylessSnapshots) {
         actions.retain(|(number, _), values| {
             let child = self.foreign_keys.keys()[*number].child;
             // Later changes identify a row without a key by all of its current values.
@@ -300,7 +313,7 @@ impl CascadeTracker {
     }
 
     /// Removes and returns the deferred actions of deleted parents whose values the row `new` reuses.
-    pub fn take_deferred(&mut self, no: TableNo, new: Option<&OwnedRow>) -> PendingCascades {
+    pub(crate) fn take_deferred(&mut self, no: TableNo, new: Option<&OwnedRow>) -> PendingCascades {
         let (deferred, mut actions) = (&mut self.history.deferred, PendingCascades::new());
         let Some(new) = new.filter(|_| !deferred.is_empty()) else {
             return actions;
@@ -319,7 +332,7 @@ impl CascadeTracker {
 
 /// Returns the changes of a filtered parent table as its foreign keys see them, each with whether
 /// the filter keeps it. A row that leaves the filter triggers no action, but an excluded one can.
-pub fn unfiltered_changes(
+pub(crate) fn unfiltered_changes(
     cascades: &Cascades,
     table: &ReplicatedTable,
     batch: &ChangeBatch,
@@ -357,7 +370,7 @@ pub fn unfiltered_changes(
 }
 
 /// Returns the error for an action that cannot be replayed because an archive cannot search rows.
-pub fn unsupported_in_archive(tables: &ReplicatedTables, key: &Cascade) -> Error {
+pub(crate) fn unsupported_in_archive(tables: &ReplicatedTables, key: &Cascade) -> Error {
     let [parent, child] = [key.parent, key.child].map(|no| &tables[&no].plan.source.name);
     let message = format!(
         "a row of {parent} was deleted or its key was updated, and the source does not log the changes that foreign key {} made to {child}",
@@ -371,7 +384,7 @@ pub fn unsupported_in_archive(tables: &ReplicatedTables, key: &Cascade) -> Error
 }
 
 /// Returns whether the foreign key includes a text column.
-pub fn has_text_column(child: &TablePlan, key: &Cascade) -> bool {
+pub(crate) fn has_text_column(child: &TablePlan, key: &Cascade) -> bool {
     let columns = columns_at(child.rows(), &key.columns);
     columns
         .iter()

@@ -20,14 +20,14 @@ use crate::runtime::progress_meter::WaitOn;
 use crate::task::cdc::row_transform::ReplicatedTable;
 
 /// Maximum number of parent values in one search.
-pub const SEARCH_VALUES_MAX: usize = 1_000;
+pub(crate) const SEARCH_VALUES_MAX: usize = 1_000;
 /// Size of the first page when only key columns are read.
 const INITIAL_PAGE_KEYS: usize = 10_000;
 /// Size of the first page when whole rows, which may be large, are read.
 const INITIAL_PAGE_ROWS: usize = 16;
 
 /// Applies foreign key actions to the child rows on the target.
-pub struct CascadeWriter<'s, 'a> {
+pub(super) struct CascadeWriter<'s, 'a> {
     pub session: &'s mut ApplySession<'a>,
     pub tracker: &'s CascadeTracker,
     /// The pending checkpoint, which records the changed tables.
@@ -38,7 +38,7 @@ pub struct CascadeWriter<'s, 'a> {
 
 impl CascadeWriter<'_, '_> {
     /// Runs actions depth first and page by page, because a parent may have millions of descendants.
-    pub async fn run(&mut self, actions: PendingCascades) -> Result<()> {
+    pub(super) async fn run(&mut self, actions: PendingCascades) -> Result<()> {
         let mut steps = self.plan_searches(actions);
         while let Some((key, action, mut search)) = steps.pop() {
             let (rows, is_last) = self.next_page(&mut search).await?;
@@ -58,12 +58,12 @@ impl CascadeWriter<'_, '_> {
     }
 
     /// Returns whether the rows that an action reaches are those of the current log position.
-    pub fn is_exact(&self) -> bool {
+    pub(super) fn is_exact(&self) -> bool {
         self.strict || self.tracker.is_merged
     }
 
     /// Returns whether CDC applies the changes of both of the key's tables.
-    pub fn is_replicated(&self, key: &Cascade) -> bool {
+    pub(crate) fn is_replicated(&self, key: &Cascade) -> bool {
         let suspended = &self.checkpoint.apart.aside;
         !(suspended.contains_key(&key.child)
             || suspended.contains_key(&key.parent)
@@ -100,7 +100,7 @@ impl CascadeWriter<'_, '_> {
     }
 
     /// Builds a search for child rows. A delete by key needs only key and foreign key columns.
-    pub fn child_search(
+    pub(crate) fn child_search(
         &self,
         key: &Cascade,
         action: &CascadeEffect,
@@ -132,7 +132,10 @@ impl CascadeWriter<'_, '_> {
 
     /// Returns the matching rows, with NULL in unread columns, and whether this is the last page.
     /// Increases the page size while memory permits.
-    pub async fn next_page(&mut self, search: &mut RowSearch) -> Result<(Vec<OwnedRow>, bool)> {
+    pub(crate) async fn next_page(
+        &mut self,
+        search: &mut RowSearch,
+    ) -> Result<(Vec<OwnedRow>, bool)> {
         let mut applier = self.session.applier.lock().await;
         let searching = applier.search(search);
         let found = self.session.meter.timed(WaitOn::Target, searching).await;
@@ -154,7 +157,7 @@ impl CascadeWriter<'_, '_> {
     }
 
     /// Applies an action to child rows. Returns the actions that this triggers for their children.
-    pub async fn apply_action(
+    pub(crate) async fn apply_action(
         &mut self,
         key: &Cascade,
         action: &CascadeEffect,
@@ -211,7 +214,7 @@ fn delete_rows(table: &ReplicatedTable, rows: &[OwnedRow]) -> TableChanges {
 
 /// Builds the changes for (old row, new row) pairs. Unless the target is `exact`, an old row may be
 /// missing, and a row with its new key is replaced.
-pub fn update_rows(
+pub(crate) fn update_rows(
     table: &ReplicatedTable,
     updates: Vec<(OwnedRow, OwnedRow)>,
     exact: bool,
@@ -230,7 +233,10 @@ pub fn update_rows(
     Ok(changes)
 }
 
-pub fn to_batch<'a>(columns: usize, rows: impl IntoIterator<Item = &'a OwnedRow>) -> RowBatch {
+pub(crate) fn to_batch<'a>(
+    columns: usize,
+    rows: impl IntoIterator<Item = &'a OwnedRow>,
+) -> RowBatch {
     let mut batch = RowBatch::new(columns);
     for row in rows {
         batch.push_cells(row);
@@ -238,7 +244,7 @@ pub fn to_batch<'a>(columns: usize, rows: impl IntoIterator<Item = &'a OwnedRow>
     batch
 }
 
-pub fn to_rows(batch: &RowBatch) -> impl Iterator<Item = OwnedRow> {
+pub(crate) fn to_rows(batch: &RowBatch) -> impl Iterator<Item = OwnedRow> {
     let mut cells = batch.cells();
     (0..batch.rows()).map(move |_| {
         let row = cells.by_ref().take(batch.columns());

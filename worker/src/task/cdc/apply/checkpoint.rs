@@ -24,7 +24,7 @@ use crate::task::cdc::schema_change::state::SchemaState;
 use crate::task::cdc::spool;
 
 /// Tracks the committed checkpoint and builds the next one.
-pub struct Checkpointer {
+pub(crate) struct Checkpointer {
     committed: Checkpoint,
     /// The checkpoint that the next commit writes.
     pub pending: Checkpoint,
@@ -48,7 +48,7 @@ pub struct Checkpointer {
 impl Checkpointer {
     /// Resumes from `committed`. Adds the `suspended` tables known to the coordinator, and forgets
     /// new source tables that the job has since excluded.
-    pub async fn resume(
+    pub(crate) async fn resume(
         ctx: &TaskContext,
         committed: Checkpoint,
         from: &StartPosition,
@@ -100,27 +100,27 @@ impl Checkpointer {
         })
     }
 
-    pub fn committed(&self) -> &Checkpoint {
+    pub(crate) fn committed(&self) -> &Checkpoint {
         &self.committed
     }
 
-    pub fn schema(&self) -> &SchemaState {
+    pub(crate) fn schema(&self) -> &SchemaState {
         &self.schema
     }
 
     /// Returns the schema state, which the next commit stores.
-    pub fn schema_mut(&mut self) -> &mut SchemaState {
+    pub(crate) fn schema_mut(&mut self) -> &mut SchemaState {
         self.is_schema_changed = true;
         &mut self.schema
     }
 
     /// See [`SchemaState::record_unchanged`].
-    pub fn record_unchanged(&mut self, histories: SchemaHistory) {
+    pub(crate) fn record_unchanged(&mut self, histories: SchemaHistory) {
         self.is_schema_changed |= self.schema.record_unchanged(histories);
     }
 
     /// Starts the histories that are missing. Returns whether they must be committed.
-    pub async fn identify_tables(
+    pub(crate) async fn identify_tables(
         &mut self,
         source: &dyn CdcSource,
         request: &StreamRequest,
@@ -133,22 +133,22 @@ impl Checkpointer {
         Ok(is_new)
     }
 
-    pub fn is_for_archive(&self) -> bool {
+    pub(crate) fn is_for_archive(&self) -> bool {
         self.clock.is_some()
     }
 
     /// Returns whether the pending position differs from the committed position.
-    pub fn has_advanced(&self) -> bool {
+    pub(crate) fn has_advanced(&self) -> bool {
         self.pending.position != self.committed.position
     }
 
-    pub fn uncommitted_rows(&self) -> u64 {
+    pub(crate) fn uncommitted_rows(&self) -> u64 {
         let committed = self.committed.counts.rows();
         self.pending.counts.rows().saturating_sub(committed)
     }
 
     /// Returns the commit time to record for a transaction with the log timestamp `logged`.
-    pub fn commit_time(&self, logged: Millis) -> Millis {
+    pub(crate) fn commit_time(&self, logged: Millis) -> Millis {
         let previous = self.pending.committed_at;
         self.clock.map_or(logged, |clock| {
             clock.commit_time(logged, previous, now_ms())
@@ -156,14 +156,14 @@ impl Checkpointer {
     }
 
     /// Moves the pending checkpoint to the end of a source transaction.
-    pub fn record_transaction(&mut self, position: Position, committed_at: Millis) {
+    pub(crate) fn record_transaction(&mut self, position: Position, committed_at: Millis) {
         self.pending.position = position;
         self.pending.committed_at = committed_at;
         self.pending.counts.transactions += 1;
     }
 
     /// Moves the pending checkpoint to `position`, but never backwards.
-    pub fn advance(&mut self, position: Position) {
+    pub(crate) fn advance(&mut self, position: Position) {
         if position.order > self.pending.position.order {
             self.pending.position = position;
         }
@@ -171,14 +171,14 @@ impl Checkpointer {
 
     /// Records the time up to which an archive will be complete. Call this after querying the end of
     /// the log: every transaction committed before the source's clock was read precedes that end.
-    pub fn record_end_time(&mut self) {
+    pub(crate) fn record_end_time(&mut self) {
         if let Some(clock) = &self.clock {
             self.pending.clock = Some(clock.sampled_at);
         }
     }
 
     /// Builds the request for the changes after the committed checkpoint, without suspended tables.
-    pub fn stream_request(
+    pub(crate) fn stream_request(
         &self,
         ctx: &TaskContext,
         identity: &str,
@@ -212,7 +212,7 @@ impl Checkpointer {
 
     /// Returns the rows of the checkpoint table that store the pending checkpoint, and the argument
     /// for [`Self::record_committed`].
-    pub fn pending_lanes(&mut self) -> Result<(Vec<(u32, String)>, Checkpoint)> {
+    pub(crate) fn pending_lanes(&mut self) -> Result<(Vec<(u32, String)>, Checkpoint)> {
         let order = self.pending.position.order;
         self.pending.since.retain(|_, since| *since > order);
         let head = self.rows.head(&mut self.pending);
@@ -238,7 +238,7 @@ impl Checkpointer {
         Ok((checkpoints, head))
     }
 
-    pub fn record_committed(&mut self, mut head: Checkpoint) {
+    pub(crate) fn record_committed(&mut self, mut head: Checkpoint) {
         let mut altered = std::mem::take(&mut self.committed.altered);
         altered.append(&mut head.altered);
         self.committed = Checkpoint { altered, ..head };
@@ -247,7 +247,7 @@ impl Checkpointer {
 
     /// Commits the target transaction together with the pending checkpoint. No background commit
     /// may be in progress.
-    pub async fn commit(&mut self, session: &mut ApplySession<'_>) -> Result<()> {
+    pub(crate) async fn commit(&mut self, session: &mut ApplySession<'_>) -> Result<()> {
         self.may_have_new_plans = true;
         let (lanes, _) = self.pending_lanes()?;
         background_commit::commit(&mut **session.applier.lock().await, &lanes).await?;
@@ -261,7 +261,7 @@ impl Checkpointer {
 
 /// Takes the CDC fence without applying anything. Returns the session that holds the fence, and the
 /// request for the changes after the target's checkpoint.
-pub async fn open_for_spooling(
+pub(crate) async fn open_for_spooling(
     ctx: &TaskContext,
     from: &StartPosition,
     suspended: &UnreplicatedTables,

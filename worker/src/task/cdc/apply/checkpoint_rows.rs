@@ -12,7 +12,7 @@ use connector_base::api::change_stream_and_applier::{
 
 use crate::runtime::work_unit_context::TaskContext;
 
-pub struct CheckpointRows {
+pub(crate) struct CheckpointRows {
     /// The first table whose plan stays in lane 0.
     first_inline: TableNo,
     /// The texts of the plans' rows on the target.
@@ -20,7 +20,7 @@ pub struct CheckpointRows {
 }
 
 impl CheckpointRows {
-    pub fn new(ctx: &TaskContext, stored: &StoredCheckpoints) -> Self {
+    pub(crate) fn new(ctx: &TaskContext, stored: &StoredCheckpoints) -> Self {
         // An archive stores only lane 0.
         let has_rows = !ctx.job.spec.target.is_archive();
         let rows = stored.lanes.range(TABLE_PLAN_LANES);
@@ -35,7 +35,7 @@ impl CheckpointRows {
     }
 
     /// Returns a copy of `checkpoint` without the plans that have their own rows, and without cloning them.
-    pub fn head(&self, checkpoint: &mut Checkpoint) -> Checkpoint {
+    pub(crate) fn head(&self, checkpoint: &mut Checkpoint) -> Checkpoint {
         let plans = std::mem::take(&mut checkpoint.altered);
         let inline = plans
             .range(self.first_inline..)
@@ -49,7 +49,7 @@ impl CheckpointRows {
     }
 
     /// Returns the rows of the plans that have changed, which the caller must commit.
-    pub fn changed_plans(&mut self, checkpoint: &Checkpoint) -> Result<Vec<(u32, String)>> {
+    pub(crate) fn changed_plans(&mut self, checkpoint: &Checkpoint) -> Result<Vec<(u32, String)>> {
         let mut rows = Vec::new();
         for (no, plan) in checkpoint.altered.range(..self.first_inline) {
             let text = common::stored::to_json(plan);
@@ -64,7 +64,7 @@ impl CheckpointRows {
 }
 
 /// Returns the rows that replace the `stored` checkpoint by `checkpoint`.
-pub fn checkpoint_rows(
+pub(crate) fn checkpoint_rows(
     ctx: &TaskContext,
     stored: &StoredCheckpoints,
     checkpoint: &mut Checkpoint,

@@ -49,12 +49,12 @@ pub(super) enum Released {
 }
 
 impl HeldRows {
-    pub fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.inserts.is_empty() && self.updates.is_empty()
     }
 
     /// Returns the part of `images` that can be applied now, and holds back the other rows.
-    pub fn reorder(
+    pub(crate) fn reorder(
         &mut self,
         table: &ReplicatedTable,
         images: Vec<RowChange>,
@@ -106,7 +106,7 @@ impl HeldRows {
     }
 
     /// Removes the next changes to apply. Updates come first, because they free keys.
-    pub fn release(&mut self) -> Result<Option<(TableNo, Released)>> {
+    pub(super) fn release(&mut self) -> Result<Option<(TableNo, Released)>> {
         if self.part.is_empty() {
             let mut bytes = 0;
             while bytes < limits::APPLY_BUFFER_BYTES
@@ -134,7 +134,7 @@ impl HeldRows {
     }
 
     /// Returns changes that remove the rows of `part` now, and reinsert them at the target's commit.
-    pub fn postpone(
+    pub(crate) fn postpone(
         &mut self,
         table: &ReplicatedTable,
         part: Updates,

@@ -20,7 +20,7 @@ use crate::task::row_scope;
 const TRUNCATE: &str = "the source's TRUNCATE";
 
 /// Returns whether [`protect`] must see the batch before it is applied.
-pub fn are_at_risk(session: &ApplySession<'_>, batch: &[TableChanges]) -> bool {
+pub(crate) fn are_at_risk(session: &ApplySession<'_>, batch: &[TableChanges]) -> bool {
     batch.iter().any(|changes| {
         let table = &session.tables[&changes.net.table];
         table.scope == RowScope::Evaluated || (changes.net.truncate && table.plan.has_filter())
@@ -29,7 +29,7 @@ pub fn are_at_risk(session: &ApplySession<'_>, batch: &[TableChanges]) -> bool {
 
 /// Fails if emptying `tables` deletes other writers' rows. Runs between the `DELETE` and its commit,
 /// when another session still sees every deleted row, however recently it was added.
-pub async fn check_truncated(
+pub(crate) async fn check_truncated(
     ctx: &TaskContext,
     session: &ApplySession<'_>,
     tables: &[TableNo],
@@ -43,7 +43,7 @@ pub async fn check_truncated(
 
 /// Removes the deletes of other writers' rows, and fails if any other change would affect one.
 /// Returns the tables that need [`check_truncated`] once the batch is applied.
-pub async fn protect(
+pub(crate) async fn protect(
     ctx: &TaskContext,
     session: &ApplySession<'_>,
     batch: &mut [TableChanges],

@@ -23,7 +23,7 @@ use connector_base::{CdcSource, Connector, Error, Result, StreamRequest};
 use crate::runtime::work_unit_context::TaskContext;
 
 /// The snapshots in which the tables without a key were copied.
-pub struct KeylessSnapshots {
+pub(crate) struct KeylessSnapshots {
     tables: BTreeMap<TableNo, CopiedTable>,
     transaction: Option<SourceTransaction>,
 }
@@ -37,7 +37,7 @@ struct CopiedTable {
 
 impl KeylessSnapshots {
     /// Groups the ledger's snapshots by table, unless a resync has replaced them in the checkpoint.
-    pub fn new(
+    pub(crate) fn new(
         ctx: &TaskContext,
         mut snapshots: BTreeMap<PartitionNo, String>,
         checkpoint: &Checkpoint,
@@ -81,7 +81,7 @@ impl KeylessSnapshots {
     }
 
     /// Makes a stream that merges changes by key start each table at the end of its snapshot.
-    pub fn omit_copied_changes(&self, source: &dyn CdcSource, request: &mut StreamRequest) {
+    pub(crate) fn omit_copied_changes(&self, source: &dyn CdcSource, request: &mut StreamRequest) {
         for (no, table) in &self.tables {
             if let [snapshot] = table.snapshots.as_slice()
                 && let Some(end) = source.snapshot_end(snapshot)
@@ -92,7 +92,7 @@ impl KeylessSnapshots {
         }
     }
 
-    pub fn begin_transaction(&mut self, origin: &SourceTransaction) {
+    pub(crate) fn begin_transaction(&mut self, origin: &SourceTransaction) {
         self.transaction = Some(origin.clone());
     }
 
@@ -115,7 +115,7 @@ impl KeylessSnapshots {
     }
 
     /// Returns the tables whose copies may already contain upcoming changes.
-    pub fn pinned_tables(&self) -> BTreeSet<TableNo> {
+    pub(crate) fn pinned_tables(&self) -> BTreeSet<TableNo> {
         let pinned = self
             .tables
             .iter()
@@ -123,12 +123,12 @@ impl KeylessSnapshots {
         pinned.map(|(no, _)| *no).collect()
     }
 
-    pub fn contains(&self, no: TableNo) -> bool {
+    pub(crate) fn contains(&self, no: TableNo) -> bool {
         self.tables.contains_key(&no)
     }
 
     /// Returns whether all of the table's copy already contains the current source transaction.
-    pub fn skips(&self, source: &dyn Connector, no: TableNo) -> Result<bool> {
+    pub(crate) fn skips(&self, source: &dyn Connector, no: TableNo) -> Result<bool> {
         let visible = self.visibility(source, no)?;
         Ok(!visible.is_empty() && !visible.contains(&false))
     }
@@ -137,7 +137,7 @@ impl KeylessSnapshots {
     ///
     /// A `TRUNCATE` also empties the classes that were read after it, so all later changes apply to
     /// every class. The table is then added to `truncated`, which commits with the changes.
-    pub fn remove_copied_rows(
+    pub(crate) fn remove_copied_rows(
         &mut self,
         source: &dyn Connector,
         plan: &TablePlan,

@@ -13,7 +13,7 @@ use super::cascade_tracker::{has_text_column, unlogged_cascades};
 use crate::runtime::work_unit_context::TaskContext;
 
 /// Returns the tables that can miss a cascade during replication. `tables` are the current plans.
-pub fn exposed_tables(
+pub(crate) fn exposed_tables(
     plan: &Plan,
     tables: &[TablePlan],
     cascades: &Cascades,
@@ -32,7 +32,7 @@ pub fn exposed_tables(
 }
 
 /// Returns the cascades that can explain a difference that verification has found in table `no`.
-pub async fn explain_difference(
+pub(crate) async fn explain_difference(
     ctx: &TaskContext,
     plan: &Plan,
     no: TableNo,
@@ -53,7 +53,7 @@ pub async fn explain_difference(
 }
 
 /// Marks the `children` as stale. Returns those that the job cannot sync.
-pub fn mark_stale(
+pub(crate) fn mark_stale(
     plan: &Plan,
     spec: &JobSpec,
     checkpoint: &mut Checkpoint,
@@ -70,7 +70,7 @@ pub fn mark_stale(
 /// Returns the tables that may have missed cascades during a reload. No action from another table
 /// reached the new copies, and none passed through a table while it was suspended. A reload also
 /// cannot sync the grandchildren of reused keys.
-pub fn after_reload(cascades: &Cascades, reloaded: &[TableNo]) -> BTreeSet<TableNo> {
+pub(crate) fn after_reload(cascades: &Cascades, reloaded: &[TableNo]) -> BTreeSet<TableNo> {
     let (reloaded, mut reached) = (BTreeSet::from_iter(reloaded), BTreeSet::new());
     let children = BTreeSet::from_iter(cascades.keys().iter().map(|key| key.child));
     for key in cascades.keys() {

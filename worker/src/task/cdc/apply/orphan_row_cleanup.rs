@@ -20,7 +20,10 @@ use super::cascade_writer::{CascadeWriter, SEARCH_VALUES_MAX, to_batch, to_rows}
 use super::text_keys;
 
 /// Applies the ON DELETE actions to the orphans in the scheduled tables. Returns whether cleanup ran.
-pub async fn clean_up(writer: &mut CascadeWriter<'_, '_>, source: &dyn CdcSource) -> Result<bool> {
+pub(crate) async fn clean_up(
+    writer: &mut CascadeWriter<'_, '_>,
+    source: &dyn CdcSource,
+) -> Result<bool> {
     let order = writer.checkpoint.position.order;
     let is_ahead = writer.checkpoint.since.values().any(|since| *since > order);
     let tracker = writer.tracker;

@@ -18,7 +18,7 @@ use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::row_transform::ReplicatedTable;
 
 /// The sources of the other members, which are opened on first use.
-pub struct OtherSources<'a> {
+pub(super) struct OtherSources<'a> {
     ctx: &'a TaskContext,
     opened: Vec<OtherSource>,
 }
@@ -30,13 +30,13 @@ struct OtherSource {
 }
 
 /// A search for the source rows that reference the same parents as some target rows.
-pub struct ChildSearch {
+pub(super) struct ChildSearch {
     request: ReadRequest,
     values: RowBatch,
 }
 
 impl ChildSearch {
-    pub fn new(child: &ReplicatedTable, key: &Cascade, rows: &[OwnedRow]) -> Result<Self> {
+    pub(super) fn new(child: &ReplicatedTable, key: &Cascade, rows: &[OwnedRow]) -> Result<Self> {
         let mut values = RowBatch::new(key.columns.len());
         for row in BTreeSet::from_iter(rows.iter().map(|row| project_row(row, &key.columns))) {
             for (cell, index) in row.iter().flatten().zip(&key.columns) {
@@ -51,13 +51,17 @@ impl ChildSearch {
 }
 
 impl<'a> OtherSources<'a> {
-    pub fn new(ctx: &'a TaskContext) -> Self {
+    pub(super) fn new(ctx: &'a TaskContext) -> Self {
         let opened = Vec::new();
         Self { ctx, opened }
     }
 
     /// Fails if another source has a row that `search` selects.
-    pub async fn require_no_children(&mut self, key: &Cascade, search: ChildSearch) -> Result<()> {
+    pub(crate) async fn require_no_children(
+        &mut self,
+        key: &Cascade,
+        search: ChildSearch,
+    ) -> Result<()> {
         if self.opened.is_empty() {
             self.opened = open_sources(self.ctx).await?;
         }

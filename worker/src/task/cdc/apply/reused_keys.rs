@@ -25,7 +25,7 @@ const TRACKED_ROWS_MAX: usize = 2_000_000;
 
 /// What a replay has written to the tables that a cascade had reached before.
 #[derive(Default)]
-pub struct ReusedKeys {
+pub(crate) struct ReusedKeys {
     hasher: RandomState,
     changes: u64,
     /// The change in which a parent took its values, by hash of the foreign key number and values.
@@ -46,7 +46,7 @@ impl ReusedKeys {
     }
 
     /// Records a change of the transaction at `order`.
-    pub fn record(
+    pub(crate) fn record(
         &mut self,
         cascades: &Cascades,
         checkpoint: &Checkpoint,
@@ -123,7 +123,7 @@ impl ReusedKeys {
 }
 
 /// Returns the tables that need a sync after a replay, whose changes must be committed.
-pub async fn stale_tables(
+pub(crate) async fn stale_tables(
     ctx: &TaskContext,
     writer: &mut CascadeWriter<'_, '_>,
 ) -> Result<Vec<(TableNo, TableSuspension)>> {

@@ -12,7 +12,7 @@ const TOLERANCE_MS: u64 = 1_000;
 
 /// One reading of the source's clock and its offset from the local clock.
 #[derive(Clone, Copy, Debug)]
-pub struct SourceClock {
+pub(super) struct SourceClock {
     /// The source's time when the clock was read.
     pub sampled_at: Millis,
     /// Upper bound on how far the source's clock is ahead of the local clock.
@@ -21,7 +21,7 @@ pub struct SourceClock {
 
 impl SourceClock {
     /// Reads the source's clock, or the local clock if the source has no server.
-    pub async fn sample(ctx: &TaskContext) -> Result<SourceClock> {
+    pub(super) async fn sample(ctx: &TaskContext) -> Result<SourceClock> {
         // Read before the query, so that no committed transaction appears to be in the future.
         let local_ms = now_ms();
         let source = ctx.source()?;
@@ -39,7 +39,7 @@ impl SourceClock {
     /// Returns the commit time of a transaction that has the timestamp `logged` and was read at local
     /// time `now`. A session can set an arbitrary timestamp in some logs, so a timestamp in the future
     /// is replaced by the `previous` commit time.
-    pub fn commit_time(&self, logged: Millis, previous: Millis, now: u64) -> Millis {
+    pub(crate) fn commit_time(&self, logged: Millis, previous: Millis, now: u64) -> Millis {
         let now = now.saturating_add_signed(self.offset_ms);
         if logged.0 > now.saturating_add(TOLERANCE_MS) {
             previous

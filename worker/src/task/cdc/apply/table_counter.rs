@@ -19,7 +19,7 @@ fn recent_tables_max(committed: &CountsByTable) -> usize {
     (committed.len() / 8).max(48)
 }
 
-pub struct TableCounter {
+pub(crate) struct TableCounter {
     /// Holds the committed counts.
     meter: Arc<ProgressMeter>,
     /// The committed counts that [`TABLE_COUNTS_LANE`] lacks.
@@ -32,7 +32,11 @@ pub struct TableCounter {
 
 impl TableCounter {
     /// Resumes at a checkpoint that covers `rows` changes.
-    pub fn resume(meter: Arc<ProgressMeter>, lanes: &BTreeMap<u32, String>, rows: u64) -> Self {
+    pub(crate) fn resume(
+        meter: Arc<ProgressMeter>,
+        lanes: &BTreeMap<u32, String>,
+        rows: u64,
+    ) -> Self {
         // Unreadable counts are reported as unattributed, and do not stop replication.
         let parse = |lane: u32| -> CountsByTable {
             let parsed = lanes
@@ -57,7 +61,7 @@ impl TableCounter {
     }
 
     /// Attributes the growth of the job's counts to one table.
-    pub fn add(&mut self, table: TableNo, before: ChangeCounts, after: ChangeCounts) {
+    pub(crate) fn add(&mut self, table: TableNo, before: ChangeCounts, after: ChangeCounts) {
         if before == after {
             return;
         }
@@ -68,7 +72,7 @@ impl TableCounter {
     }
 
     /// Returns the row to commit with the pending changes, if there are any.
-    pub fn start_commit(&mut self) -> Option<(u32, String)> {
+    pub(crate) fn start_commit(&mut self) -> Option<(u32, String)> {
         if self.pending.is_empty() {
             return None;
         }
@@ -88,7 +92,7 @@ impl TableCounter {
         })
     }
 
-    pub fn record_committed(&mut self) {
+    pub(crate) fn record_committed(&mut self) {
         let Some(recent) = self.committing.take() else {
             return;
         };
@@ -105,7 +109,7 @@ impl TableCounter {
     }
 
     /// Forgets the uncommitted changes, which will be read again.
-    pub fn rewind(&mut self) {
+    pub(crate) fn rewind(&mut self) {
         self.committing = None;
         self.pending.clear();
     }

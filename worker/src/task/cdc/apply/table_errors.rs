@@ -7,7 +7,7 @@ use connector_base::Error;
 
 /// Returns the error for a source TRUNCATE of a table whose scope is unknown. The change log does
 /// not list the removed rows, so the job cannot delete only its own.
-pub fn shared_table_truncated(plan: &TablePlan) -> Error {
+pub(crate) fn shared_table_truncated(plan: &TablePlan) -> Error {
     let message = format!(
         "{} was truncated on the source; truncating {} could delete rows that this job did not write",
         plan.source.full_name(),
@@ -17,7 +17,7 @@ pub fn shared_table_truncated(plan: &TablePlan) -> Error {
 }
 
 /// Adds the table name and the command that reloads the table to a permanent, table-specific error.
-pub fn with_table_context(job: &JobSpec, plan: &TablePlan, mut error: Error) -> Error {
+pub(crate) fn with_table_context(job: &JobSpec, plan: &TablePlan, mut error: Error) -> Error {
     let is_table_specific = matches!(
         error.failure.code,
         Code::NotRepresentable

@@ -25,13 +25,13 @@ use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::row_transform::{ReplicatedTable, ReplicatedTables, TablePlanRef};
 
 /// The stored value that makes write detection start again.
-pub const NO_BASELINE: &str = "-";
+pub(crate) const NO_BASELINE: &str = "-";
 
 /// The values of a row's key columns.
-pub type RowKey = Vec<Vec<u8>>;
+pub(crate) type RowKey = Vec<Vec<u8>>;
 
 /// A target session, the tables that it writes and the state of its transaction.
-pub struct ApplySession<'a> {
+pub(crate) struct ApplySession<'a> {
     job: &'a JobSpec,
     pub meter: &'a ProgressMeter,
     /// The applier, which a background commit holds while it runs.
@@ -47,7 +47,7 @@ pub struct ApplySession<'a> {
 }
 
 impl<'a> ApplySession<'a> {
-    pub fn new(
+    pub(crate) fn new(
         ctx: &'a TaskContext,
         applier: Box<dyn TargetApplier>,
         plan: Arc<Plan>,
@@ -69,35 +69,35 @@ impl<'a> ApplySession<'a> {
     }
 
     /// Returns whether the table is synced when writes stop, so that its logged changes are ignored.
-    pub fn is_deferred(&self, no: TableNo) -> bool {
+    pub(crate) fn is_deferred(&self, no: TableNo) -> bool {
         let table = self.tables.get(&no);
         table.is_some_and(|table| self.plan.log_gap(&table.plan).is_some())
     }
 
     /// Replaces the connection after an error. Fails if the task has lost the fence.
-    pub async fn reconnect(&mut self, ctx: &TaskContext) -> Result<()> {
+    pub(crate) async fn reconnect(&mut self, ctx: &TaskContext) -> Result<()> {
         let (applier, _) = connect(ctx, ApplierTables::Shared(Arc::clone(&self.plan))).await?;
         self.applier = Arc::new(Mutex::new(applier));
         Ok(())
     }
 
     /// Rolls back the target transaction, if one is open.
-    pub async fn rollback(&mut self) -> Result<()> {
+    pub(crate) async fn rollback(&mut self) -> Result<()> {
         (self.in_transaction, self.uncommitted_bytes) = (false, 0);
         self.applier.lock().await.rollback().await
     }
 
     /// Returns the current plans of all tables, in table number order.
-    pub fn plans(&self) -> &[TablePlan] {
+    pub(crate) fn plans(&self) -> &[TablePlan] {
         &self.plan.tables
     }
 
-    pub fn plan(&self, no: TableNo) -> Option<&TablePlan> {
+    pub(crate) fn plan(&self, no: TableNo) -> Option<&TablePlan> {
         self.plans().get(no.0 as usize)
     }
 
     /// Attributes an error to a table; see [`with_table_context`].
-    pub fn table_error(&self, no: TableNo, error: Error) -> Error {
+    pub(crate) fn table_error(&self, no: TableNo, error: Error) -> Error {
         match self.plan(no) {
             Some(plan) => with_table_context(self.job, plan, error),
             None => error,
@@ -105,7 +105,7 @@ impl<'a> ApplySession<'a> {
     }
 
     /// Applies the changes of one table in the target transaction.
-    pub async fn apply(&mut self, changes: TableChanges) -> Result<()> {
+    pub(crate) async fn apply(&mut self, changes: TableChanges) -> Result<()> {
         let no = changes.net.table;
         let applied = self.apply_batch(vec![changes]).await;
         applied.map_err(|failed| self.table_error(no, failed.into()))?;
@@ -113,7 +113,10 @@ impl<'a> ApplySession<'a> {
     }
 
     /// Applies changes in the target transaction. Returns the partial updates that found no row.
-    pub async fn apply_batch(&mut self, batch: Vec<TableChanges>) -> BatchResult<MissingRows> {
+    pub(crate) async fn apply_batch(
+        &mut self,
+        batch: Vec<TableChanges>,
+    ) -> BatchResult<MissingRows> {
         if batch.is_empty() {
             return Ok(MissingRows::new());
         }
@@ -126,12 +129,12 @@ impl<'a> ApplySession<'a> {
 }
 
 /// Takes the CDC fence and returns the target's checkpoint, or `None` if nothing was applied yet.
-pub async fn take_fence(ctx: &TaskContext) -> Result<Option<Checkpoint>> {
+pub(crate) async fn take_fence(ctx: &TaskContext) -> Result<Option<Checkpoint>> {
     hold_fence(ctx).await.map(|(_, _, checkpoint)| checkpoint)
 }
 
 /// Like [`take_fence`], but also returns the session and all stored metadata.
-pub async fn hold_fence(
+pub(crate) async fn hold_fence(
     ctx: &TaskContext,
 ) -> Result<(
     Box<dyn TargetApplier>,
@@ -145,12 +148,12 @@ pub async fn hold_fence(
 }
 
 /// Returns a session for the spool, which has its own fence. It does not take that fence yet.
-pub async fn spool_session(ctx: &TaskContext) -> Result<Box<dyn TargetApplier>> {
+pub(crate) async fn spool_session(ctx: &TaskContext) -> Result<Box<dyn TargetApplier>> {
     lane_session(ctx, 1).await
 }
 
 /// Returns a session that writes no table. Its `begin` takes the fence of `lane`.
-pub async fn lane_session(ctx: &TaskContext, lane: u32) -> Result<Box<dyn TargetApplier>> {
+pub(crate) async fn lane_session(ctx: &TaskContext, lane: u32) -> Result<Box<dyn TargetApplier>> {
     let work = ApplierRequest {
         lane,
         ..apply_work(ctx)?
@@ -195,7 +198,7 @@ pub(super) async fn connect(
 
 /// Connects with the table definitions that are valid at the target's checkpoint. Returns the
 /// connection, the stored metadata, the checkpoint (`from` if none is stored) and the plan.
-pub async fn connect_at_checkpoint(
+pub(crate) async fn connect_at_checkpoint(
     ctx: &TaskContext,
     from: &StartPosition,
 ) -> Result<(
@@ -224,7 +227,7 @@ pub async fn connect_at_checkpoint(
 
 /// Starts detecting writes to the target by other clients, which cutover checks. Returns the baseline
 /// to store, if it is new. Reverse replication needs none because its target has a write block.
-pub async fn start_write_detection(
+pub(crate) async fn start_write_detection(
     ctx: &TaskContext,
     strict: bool,
     plans: &[TablePlan],

@@ -18,10 +18,14 @@ use connector_base::{Error, Result};
 use super::cascade_tracker::has_text_column;
 use super::cascade_writer::{CascadeWriter, SEARCH_VALUES_MAX, to_batch};
 
-pub const DETAIL: &str = "a row has no parent with exactly the same text key";
+pub(crate) const DETAIL: &str = "a row has no parent with exactly the same text key";
 
 /// Returns the numbers of the keys to watch, by child table.
-pub fn watched(plan: &Plan, spec: &JobSpec, cascades: &Cascades) -> BTreeMap<TableNo, Vec<usize>> {
+pub(super) fn watched(
+    plan: &Plan,
+    spec: &JobSpec,
+    cascades: &Cascades,
+) -> BTreeMap<TableNo, Vec<usize>> {
     let mut watched: BTreeMap<TableNo, Vec<usize>> = BTreeMap::new();
     if plan.source.engine == plan.target.engine {
         return watched;
@@ -40,7 +44,7 @@ pub fn watched(plan: &Plan, spec: &JobSpec, cascades: &Cascades) -> BTreeMap<Tab
 }
 
 /// Fails with [`Code::SourceChanged`] if one of the `written` values has a child but no parent.
-pub async fn check(
+pub(super) async fn check(
     writer: &mut CascadeWriter<'_, '_>,
     written: Vec<(usize, OwnedRow)>,
 ) -> Result<()> {
@@ -74,7 +78,7 @@ pub async fn check(
     Ok(())
 }
 
-pub async fn has_child(
+pub(crate) async fn has_child(
     writer: &mut CascadeWriter<'_, '_>,
     key: &Cascade,
     among: SearchCondition,

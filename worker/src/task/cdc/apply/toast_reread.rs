@@ -35,7 +35,7 @@ struct OmittedValues {
 
 /// Re-reads rows from the source and tracks whether the target is ahead of the log as a result.
 #[derive(Default)]
-pub struct Rereader {
+pub(crate) struct Rereader {
     /// The source keys of the buffered partial rows, by their masked or trimmed keys.
     source_keys: BTreeMap<TableNo, BTreeMap<RowKey, RowKey>>,
     /// False during catch-up after the initial copy.
@@ -51,7 +51,7 @@ pub struct Rereader {
 }
 
 impl Rereader {
-    pub fn new(strict: bool) -> Self {
+    pub(crate) fn new(strict: bool) -> Self {
         Self {
             strict,
             exact: strict,
@@ -60,22 +60,22 @@ impl Rereader {
     }
 
     /// Sets the snapshot that catch-up reads from.
-    pub fn set_snapshot(&mut self, snapshot: Option<LookupSnapshot>) {
+    pub(crate) fn set_snapshot(&mut self, snapshot: Option<LookupSnapshot>) {
         self.snapshot = snapshot;
     }
 
     /// Returns whether the target matches the source as it was just before the current transaction.
-    pub fn is_exact(&self) -> bool {
+    pub(crate) fn is_exact(&self) -> bool {
         self.exact
     }
 
     /// Returns whether no row read from the source can be newer than `position`.
-    pub fn is_covered_by(&self, position: LogOrder) -> bool {
+    pub(crate) fn is_covered_by(&self, position: LogOrder) -> bool {
         let is_passed = |snapshot: &LookupSnapshot| position >= snapshot.end;
         self.snapshot.as_ref().is_none_or(is_passed) && position >= self.read_until
     }
 
-    pub fn begin_transaction(
+    pub(crate) fn begin_transaction(
         &mut self,
         source: &dyn Connector,
         origin: &SourceTransaction,
@@ -89,29 +89,29 @@ impl Rereader {
     }
 
     /// Records that the log reached `position` without a transaction.
-    pub fn advance(&mut self, position: LogOrder) {
+    pub(crate) fn advance(&mut self, position: LogOrder) {
         self.exact |= self.strict && self.is_covered_by(position);
     }
 
     /// Records that rows as new as `position` were copied to the target.
-    pub fn record_read_ahead(&mut self, position: LogOrder) {
+    pub(crate) fn record_read_ahead(&mut self, position: LogOrder) {
         self.read_until = position;
     }
 
     /// Schedules `columns` of a row to be re-read at the next flush.
-    pub fn schedule(&mut self, no: TableNo, key: RowKey, columns: Vec<u32>) {
+    pub(crate) fn schedule(&mut self, no: TableNo, key: RowKey, columns: Vec<u32>) {
         let omitted = self.omitted.entry(no).or_default();
         omitted.keys.insert(key);
         omitted.columns.extend(columns);
     }
 
     /// Returns whether values must be re-read at the next flush.
-    pub fn has_scheduled(&self) -> bool {
+    pub(crate) fn has_scheduled(&self) -> bool {
         !self.omitted.is_empty()
     }
 
     /// Opens a snapshot that includes the current transaction. Returns `None` if none is needed.
-    pub async fn open_snapshot(
+    pub(crate) async fn open_snapshot(
         &mut self,
         source: &dyn CdcSource,
     ) -> Result<Option<LookupSnapshot>> {
@@ -141,7 +141,7 @@ impl Rereader {
     }
 
     /// Keeps the source keys of the partial rows in `batch`, if the table's rule changes them.
-    pub fn keep_source_keys(&mut self, table: &ReplicatedTable, batch: &ChangeBatch) {
+    pub(crate) fn keep_source_keys(&mut self, table: &ReplicatedTable, batch: &ChangeBatch) {
         let Some(transform) = table
             .transform
             .as_ref()
@@ -170,25 +170,25 @@ impl Rereader {
     }
 
     /// Frees the kept source keys, once no change is buffered.
-    pub fn forget_source_keys(&mut self) {
+    pub(crate) fn forget_source_keys(&mut self) {
         self.source_keys.clear();
     }
 
     /// Switches to a snapshot returned by [`Self::open_snapshot`].
-    pub fn switch_snapshot(&mut self, snapshot: LookupSnapshot) {
+    pub(crate) fn switch_snapshot(&mut self, snapshot: LookupSnapshot) {
         self.snapshot = Some(snapshot);
         self.exact = false;
     }
 
     /// Releases the snapshot once strict apply has passed it.
-    pub fn release_passed_snapshot(&mut self) {
+    pub(crate) fn release_passed_snapshot(&mut self) {
         if self.exact && self.strict {
             self.snapshot = None;
         }
     }
 
     /// Copies the `missing` rows, whose key changed and which the target lacks, and then the scheduled values.
-    pub async fn flush(
+    pub(crate) async fn flush(
         &mut self,
         session: &mut ApplySession<'_>,
         missing: Vec<(TableNo, Vec<RowKey>)>,

@@ -36,7 +36,7 @@ use crate::stored_tables::{TargetTables, unwritten_columns};
 use crate::task::verify::repair::saved_rows::{self, RowSaver};
 
 /// An applier that first deletes the rows whose unique values non-strict changes need.
-pub struct DisplacingApplier {
+pub(crate) struct DisplacingApplier {
     inner: Box<dyn TargetApplier>,
     tables: ApplierTables,
     /// The postponed rows of partial changes. They displace others only at the commit, because a
@@ -123,7 +123,7 @@ fn written_values(
 }
 
 impl DisplacingApplier {
-    pub fn new(inner: Box<dyn TargetApplier>, tables: ApplierTables) -> DisplacingApplier {
+    pub(crate) fn new(inner: Box<dyn TargetApplier>, tables: ApplierTables) -> DisplacingApplier {
         DisplacingApplier {
             inner,
             tables,
@@ -134,7 +134,7 @@ impl DisplacingApplier {
     }
 
     /// Returns whether rows can be displaced from every unique index of a table besides its key.
-    pub fn resolves_all_conflicts(table: &TablePlan) -> bool {
+    pub(crate) fn resolves_all_conflicts(table: &TablePlan) -> bool {
         let key = table.change_key();
         let is_key = |index: &Index| index.columns.iter().map(|it| &it.name).eq(&key);
         let unique = table
@@ -146,7 +146,7 @@ impl DisplacingApplier {
     }
 
     /// Wraps the applier of a replay. Connects again if displaced rows may have to be saved.
-    pub async fn for_replay(
+    pub(crate) async fn for_replay(
         ctx: &TaskContext,
         mut inner: Box<dyn TargetApplier>,
         plan: &Arc<Plan>,

@@ -439,7 +439,7 @@ impl CdcTask<'_> {
 }
 
 /// Returns the streaming tables whose held-back constraints the pending position has passed.
-pub fn releasable_tables(buffer: &ApplyBuffer<'_>) -> Vec<TableNo> {
+pub(crate) fn releasable_tables(buffer: &ApplyBuffer<'_>) -> Vec<TableNo> {
     let (pending, state) = (buffer.pending(), buffer.checkpoints.schema());
     let is_member = |no: &TableNo| {
         buffer

@@ -27,14 +27,14 @@ const REPEATS_MAX: u32 = 10;
 const REPEAT_WINDOW: Duration = Duration::from_secs(30);
 
 /// The last event that changed no table.
-pub struct RepeatedEvent {
+pub(crate) struct RepeatedEvent {
     /// The tables, the statement and, if the change log shows the event, its position.
     key: (String, String, Option<LogOrder>),
     count: u32,
     handled_at: Instant,
 }
 
-pub fn abbreviate(statement: &str) -> String {
+pub(crate) fn abbreviate(statement: &str) -> String {
     statement.chars().take(STATEMENT_CHARS_MAX).collect()
 }
 

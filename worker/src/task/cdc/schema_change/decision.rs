@@ -5,7 +5,7 @@ use common::schema::difference::ChangeAction;
 
 /// How soon a change must be handled, in ascending order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Urgency {
+pub(super) enum Urgency {
     /// A cutover has found the change. It reports what it cannot alter at once.
     DuringCutover,
     /// Only the catalog shows the change.
@@ -18,7 +18,7 @@ pub enum Urgency {
 
 /// How the target's table relates to a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TargetState {
+pub(super) enum TargetState {
     /// The user has made the change on the target too.
     Migrated,
     /// The table holds the new rows as it did the old ones.
@@ -30,7 +30,7 @@ pub enum TargetState {
 
 /// Everything that the decision depends on.
 #[derive(Clone, Copy, Debug)]
-pub struct Situation {
+pub(super) struct Situation {
     /// `None` with `--drift stop`.
     pub policy: Option<DefinitionPolicy>,
     pub urgency: Urgency,
@@ -42,7 +42,7 @@ pub struct Situation {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Decision {
+pub(super) enum Decision {
     /// Keep the plan. The stream or a schema comparison reports the change later.
     Postpone,
     /// Adopt only the indexes and foreign keys, without any DDL.
@@ -56,7 +56,7 @@ pub enum Decision {
     Stop,
 }
 
-pub fn decide(situation: Situation) -> Decision {
+pub(super) fn decide(situation: Situation) -> Decision {
     use DefinitionPolicy as Policy;
     let Situation {
         policy,

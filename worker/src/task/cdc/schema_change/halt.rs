@@ -175,7 +175,7 @@ async fn needed_ddl(
 }
 
 /// Builds the error that stops CDC at an event. The checkpoint stays before the statement.
-pub fn drift_error(ctx: &TaskContext, drift: &SchemaChangeEvent, why: &str) -> Error {
+pub(crate) fn drift_error(ctx: &TaskContext, drift: &SchemaChangeEvent, why: &str) -> Error {
     let what = format!(
         "{} was altered on the source: {}; {why}",
         drift.name, drift.statement

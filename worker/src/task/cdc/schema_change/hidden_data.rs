@@ -15,7 +15,7 @@ use connector_base::{Error, Result};
 
 /// What is known about the source table of a plan that hides data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Presence {
+pub(crate) enum Presence {
     Listed,
     /// It may have been replaced, or copied before a known drop.
     Doubtful,
@@ -23,7 +23,7 @@ pub enum Presence {
 }
 
 /// Like [`ensure_hidden`], judging by the names of all `listed` source tables.
-pub fn ensure_hidden_by_name(
+pub(crate) fn ensure_hidden_by_name(
     spec: &JobSpec,
     plans: &[TablePlan],
     unreplicated: &UnreplicatedTables,
@@ -72,7 +72,7 @@ pub fn ensure_hidden_by_name(
 
 /// Fails if a table that is about to be `read` may reveal what one of the `plans` hides. Plans without
 /// a `presence` are skipped.
-pub fn ensure_hidden(
+pub(crate) fn ensure_hidden(
     spec: &JobSpec,
     plans: &[TablePlan],
     read: &[&TableSchema],
@@ -159,7 +159,7 @@ fn is_alike(old: &TableSchema, now: &TableSchema) -> bool {
 }
 
 /// Returns whether `other` could exchange names with the planned table without being refused.
-pub fn may_take_place(plan: &TablePlan, other: &TableSchema) -> bool {
+pub(crate) fn may_take_place(plan: &TablePlan, other: &TableSchema) -> bool {
     may_be_renamed(plan, Presence::Listed, other, true)
 }
 

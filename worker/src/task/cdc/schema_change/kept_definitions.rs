@@ -23,7 +23,7 @@ use crate::stored_tables::TargetTables;
 use crate::task::cdc::apply::target_session::spool_session;
 
 /// Fails with the DDL that the target needs for the current source definitions of `tables`.
-pub async fn ensure_target_fits(
+pub(crate) async fn ensure_target_fits(
     ctx: &TaskContext,
     tables: &[(TableNo, &TableSchema)],
 ) -> Result<()> {

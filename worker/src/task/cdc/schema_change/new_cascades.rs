@@ -21,7 +21,7 @@ use crate::task::schema::sync_definitions::create_keys;
 
 /// Returns whether the table has only gained cascades that CDC can reproduce from its position on. The
 /// trace has unlogged rows if an earlier change of a parent would trigger one of them.
-pub fn are_reproducible(
+pub(crate) fn are_reproducible(
     table: &ChangedTable<'_>,
     plan: &Plan,
     spec: &JobSpec,
@@ -60,17 +60,17 @@ pub fn are_reproducible(
 }
 
 /// Returns whether every cascading key of `table` has a parent among `cascades`.
-pub fn is_fully_linked(cascades: &Cascades, no: TableNo, table: &TablePlan) -> bool {
+pub(crate) fn is_fully_linked(cascades: &Cascades, no: TableNo, table: &TablePlan) -> bool {
     let keys = table.source.foreign_keys.iter();
     keys.filter_map(cascading_clause).count() == keys_of(cascades, no).count()
 }
 
-pub fn keys_of(cascades: &Cascades, child: TableNo) -> impl Iterator<Item = &Cascade> {
+pub(crate) fn keys_of(cascades: &Cascades, child: TableNo) -> impl Iterator<Item = &Cascade> {
     cascades.keys().iter().filter(move |it| it.child == child)
 }
 
 /// Builds the missing indexes on the cascading keys of a table. Returns false if the target refuses.
-pub async fn create_indexes(
+pub(crate) async fn create_indexes(
     ctx: &TaskContext,
     cascades: &Cascades,
     no: TableNo,

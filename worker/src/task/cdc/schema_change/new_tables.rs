@@ -11,7 +11,7 @@ use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::{ApplyBuffer, CdcTask};
 
 /// Returns the source tables that match the job's patterns but are not in its plan.
-pub fn find_new_tables(
+pub(crate) fn find_new_tables(
     ctx: &TaskContext,
     tables: Vec<TableSchema>,
     plans: &[&TablePlan],

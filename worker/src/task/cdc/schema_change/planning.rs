@@ -30,7 +30,7 @@ use crate::task::copy::transforming_reader::compile_transform;
 use crate::task::inspect::schema_drift;
 
 /// The new plan of a table, and its differences from the old one.
-pub struct PlannedChange {
+pub(crate) struct PlannedChange {
     pub after: TablePlan,
     pub source: TableDifference,
     /// Its backfills have passed the table's rules and conversions.
@@ -38,7 +38,7 @@ pub struct PlannedChange {
 }
 
 /// Plans the tables of a trace in the context of the job's other tables.
-pub struct Planner<'a> {
+pub(crate) struct Planner<'a> {
     ctx: &'a TaskContext,
     plans: &'a [TablePlan],
     trace: &'a SchemaTrace,
@@ -54,7 +54,7 @@ pub struct Planner<'a> {
 }
 
 /// Returns the new plans of the trace's tables, except those that cannot be planned.
-pub fn plan_trace(
+pub(crate) fn plan_trace(
     ctx: &TaskContext,
     plans: &[TablePlan],
     trace: &SchemaTrace,
@@ -68,7 +68,7 @@ pub fn plan_trace(
 
 impl<'a> Planner<'a> {
     /// `dropped` lists the tables that were dropped before the trace.
-    pub fn new(
+    pub(crate) fn new(
         ctx: &'a TaskContext,
         plans: &'a [TablePlan],
         dropped: &BTreeSet<TableNo>,
@@ -131,7 +131,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Returns the change of each table that stays in the job, or why it cannot be planned.
-    pub fn plan_changes(
+    pub(crate) fn plan_changes(
         &mut self,
         state: &SchemaState,
     ) -> Result<BTreeMap<TableNo, Result<PlannedChange>>> {
@@ -236,7 +236,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Plans a table for the column types of an `existing` target table.
-    pub fn plan_onto(&self, no: TableNo, existing: &TableSchema) -> Result<TablePlan> {
+    pub(crate) fn plan_onto(&self, no: TableNo, existing: &TableSchema) -> Result<TablePlan> {
         let mut plan = self.build(&[&self.definitions[&no]], Some(existing), &self.others)?;
         let split = self.plans[no.0 as usize].split.without_bounds();
         Ok(TablePlan {
@@ -337,7 +337,7 @@ fn carried_rule(
 }
 
 /// Returns the earlier name of a column, unless it was added.
-pub fn old_name<'o>(origins: &'o ColumnOrigins, new: &str) -> Option<&'o str> {
+pub(crate) fn old_name<'o>(origins: &'o ColumnOrigins, new: &str) -> Option<&'o str> {
     match origins.get(new)? {
         ColumnOrigin::Kept(old) => Some(old),
         _ => None,
@@ -345,7 +345,7 @@ pub fn old_name<'o>(origins: &'o ColumnOrigins, new: &str) -> Option<&'o str> {
 }
 
 /// Returns the current name of a column, unless it was dropped.
-pub fn new_name<'o>(origins: &'o ColumnOrigins, old: &str) -> Option<&'o str> {
+pub(crate) fn new_name<'o>(origins: &'o ColumnOrigins, old: &str) -> Option<&'o str> {
     origins
         .keys()
         .map(String::as_str)

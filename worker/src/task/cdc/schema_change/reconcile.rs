@@ -28,11 +28,11 @@ use crate::task::cdc::{ApplyBuffer, CdcTask};
 
 const DROPPED_REASON: &str = "the table no longer exists on the source";
 
-pub type Resolutions = BTreeMap<TableNo, Resolution>;
+pub(crate) type Resolutions = BTreeMap<TableNo, Resolution>;
 
 /// The effect of handling schema changes. Unless nothing changed, the buffer must be opened again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Progress {
+pub(crate) enum Progress {
     Unchanged,
     /// A table has another plan, or was suspended.
     Changed,

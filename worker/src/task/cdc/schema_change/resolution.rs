@@ -33,7 +33,7 @@ use crate::task::verify::schema_check::is_same_dialect;
 const COUNTED_ROWS_MAX: u64 = 10_000;
 
 /// What happens to one changed table.
-pub enum Resolution {
+pub(crate) enum Resolution {
     Postpone,
     Adopt(Box<Adoption>),
     /// The table is dropped, or needs a reload.
@@ -45,7 +45,7 @@ pub enum Resolution {
 }
 
 /// The circumstances that all tables of a trace share.
-pub struct Resolver<'r> {
+pub(super) struct Resolver<'r> {
     pub ctx: &'r TaskContext,
     pub source: &'r dyn Connector,
     pub plan: &'r Plan,
@@ -128,14 +128,19 @@ impl Resolver<'_> {
     }
 
     /// Resolves a table without a new plan, which is replicated until the stream reaches its change.
-    pub fn resolve_unplanned(&self, no: TableNo, traced: &TableTrace, why: &str) -> Resolution {
+    pub(crate) fn resolve_unplanned(
+        &self,
+        no: TableNo,
+        traced: &TableTrace,
+        why: &str,
+    ) -> Resolution {
         match self.urgency(no, true) {
             Urgency::Blocking => self.replace(no, traced, why),
             _ => Resolution::Postpone,
         }
     }
 
-    pub async fn resolve(&self, mut table: ChangedTable<'_>) -> Result<Resolution> {
+    pub(super) async fn resolve(&self, mut table: ChangedTable<'_>) -> Result<Resolution> {
         let (no, traced) = (table.no, table.traced);
         let mut reason = self.sync_reason(&table);
         let mut situation = self.situation(&table, reason.is_some());

@@ -13,7 +13,7 @@ use common::spec::transform_rules::ColumnRule;
 use super::planning::{PlannedChange, new_name, old_name};
 
 /// One table with its traced and planned change.
-pub struct ChangedTable<'c> {
+pub(super) struct ChangedTable<'c> {
     pub no: TableNo,
     pub before: &'c TablePlan,
     pub traced: &'c TableTrace,
@@ -21,12 +21,12 @@ pub struct ChangedTable<'c> {
 }
 
 impl ChangedTable<'_> {
-    pub fn has(&self, test: impl Fn(&TableChange) -> bool) -> bool {
+    pub(super) fn has(&self, test: impl Fn(&TableChange) -> bool) -> bool {
         self.change.source.changes.iter().any(test)
     }
 
     /// Returns whether the stream must deliver the table's rows in another form.
-    pub fn changes_rows(&self) -> bool {
+    pub(crate) fn changes_rows(&self) -> bool {
         if !self.traced.renamed_labels.is_empty() {
             return true;
         }
@@ -38,7 +38,7 @@ impl ChangedTable<'_> {
     }
 
     /// Returns whether a name that one column has freed belongs to another.
-    pub fn reuses_names(&self) -> bool {
+    pub(crate) fn reuses_names(&self) -> bool {
         let origins = &self.traced.origins;
         origins.keys().any(|name| {
             self.before.source.column(name).is_some()
@@ -47,7 +47,7 @@ impl ChangedTable<'_> {
     }
 
     /// Returns whether columns are renamed although the table keeps the same set of names.
-    pub fn exchanges_names(&self) -> bool {
+    pub(crate) fn exchanges_names(&self) -> bool {
         let (old, new) = (&self.before.source, &self.change.after.source);
         self.has(|it| matches!(it, TableChange::RenameColumn { .. }))
             && old.columns.len() == new.columns.len()
@@ -56,7 +56,7 @@ impl ChangedTable<'_> {
 
     /// Returns whether the old key may have stopped identifying rows, or the new key cannot identify
     /// the old rows. The target may then have merged different rows.
-    pub fn loses_key(&self) -> bool {
+    pub(crate) fn loses_key(&self) -> bool {
         let (origins, now) = (&self.traced.origins, &self.change.after.source);
         let (old, new) = (self.before.source.change_key(), now.change_key());
         let kept = Vec::from_iter(
@@ -79,7 +79,7 @@ impl ChangedTable<'_> {
     }
 
     /// Returns the most expensive action that the changes on either side need.
-    pub fn action(&self) -> ChangeAction {
+    pub(super) fn action(&self) -> ChangeAction {
         let PlannedChange {
             after,
             source,
@@ -119,7 +119,7 @@ impl ChangedTable<'_> {
     }
 
     /// Returns why the target's existing values cannot be derived from the change.
-    pub fn unknown_values(&self) -> Option<&str> {
+    pub(crate) fn unknown_values(&self) -> Option<&str> {
         let has_expressions = self
             .change
             .after
@@ -166,7 +166,7 @@ impl ChangedTable<'_> {
     }
 
     /// For a source that does not log cascades, returns how those to this table have changed.
-    pub fn changed_cascades(&self, plan: &Plan, spec: &JobSpec) -> Option<StaleCause> {
+    pub(crate) fn changed_cascades(&self, plan: &Plan, spec: &JobSpec) -> Option<StaleCause> {
         let is_external =
             |key: &ForeignKey| cascading_clause(key).is_some() && !spec.chooses_parent(key);
         let mut keys = self

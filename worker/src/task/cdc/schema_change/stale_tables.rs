@@ -27,7 +27,7 @@ const DEFERRAL: &str =
     "after its sync, this table and its descendants are outdated until writes stop";
 
 /// Returns the user-defined types that the job created on the target.
-pub fn planned_types(ctx: &TaskContext) -> Vec<SchemaObject> {
+pub(crate) fn planned_types(ctx: &TaskContext) -> Vec<SchemaObject> {
     let objects = ctx
         .job
         .plan

@@ -26,7 +26,7 @@ const IDENTIFIED_TABLES_MAX: usize = 5_000;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct SchemaState {
+pub(crate) struct SchemaState {
     pub history: SchemaHistory,
     /// The tables whose plans are ahead of the checkpoint's position.
     pub ahead: BTreeMap<TableNo, Ahead>,
@@ -39,7 +39,7 @@ pub struct SchemaState {
 /// The part of the change log in which a table's rows are older than its plan.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Ahead {
+pub(crate) struct Ahead {
     pub until: LogOrder,
     /// The table needs a sync if the log has any of its rows up to this position.
     pub no_rows_until: Option<LogOrder>,
@@ -49,7 +49,7 @@ pub struct Ahead {
 
 /// Everything that changes when a table takes a new definition.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Adoption {
+pub(crate) struct Adoption {
     pub plan: TablePlan,
     pub history: Option<TableHistory>,
     /// `None` if the target needs no statement.
@@ -66,7 +66,7 @@ pub struct Adoption {
 }
 
 impl SchemaState {
-    pub fn parse(lanes: &BTreeMap<u32, String>) -> Result<Self> {
+    pub(crate) fn parse(lanes: &BTreeMap<u32, String>) -> Result<Self> {
         let Some(text) = lanes.get(&SCHEMA_HISTORY_LANE) else {
             return Ok(Self::default());
         };
@@ -77,14 +77,14 @@ impl SchemaState {
 
     /// Returns the row of the checkpoint table that stores the state. It is compressed, because an
     /// intent has three similar plans per table, and the row must fit into one packet.
-    pub fn lane(&self) -> Result<(u32, String)> {
+    pub(crate) fn lane(&self) -> Result<(u32, String)> {
         let json = stored::to_json(self);
         let packed = zstd::encode_all(json.as_bytes(), 0).map_err(invalid_state)?;
         Ok((SCHEMA_HISTORY_LANE, BASE64_STANDARD.encode(packed)))
     }
 
     /// Starts the histories of the tables that have none. Returns whether there were any.
-    pub async fn identify(
+    pub(crate) async fn identify(
         &mut self,
         source: &dyn CdcSource,
         request: &StreamRequest,
@@ -94,7 +94,7 @@ impl SchemaState {
     }
 
     /// Stores the histories of tables that have their planned definitions. Returns whether any is new.
-    pub fn record_unchanged(&mut self, histories: SchemaHistory) -> bool {
+    pub(crate) fn record_unchanged(&mut self, histories: SchemaHistory) -> bool {
         let mut is_new = false;
         for (no, history) in histories {
             let has_room = self.history.len() < IDENTIFIED_TABLES_MAX;
@@ -111,14 +111,14 @@ impl SchemaState {
     }
 
     /// Removes everything about a table that has been replaced on the target.
-    pub fn forget(&mut self, no: TableNo) {
+    pub(crate) fn forget(&mut self, no: TableNo) {
         self.history.remove(&no);
         self.ahead.remove(&no);
         self.intent.remove(&no);
     }
 
     /// Stops waiting for positions of a log that the job has left.
-    pub fn forget_positions(&mut self) {
+    pub(crate) fn forget_positions(&mut self) {
         let intended = self.intent.values_mut().filter_map(|adoption| {
             adoption.history = None;
             adoption.ahead.as_mut()
@@ -129,7 +129,7 @@ impl SchemaState {
     }
 
     /// Removes what no reader needs from `position` on. Returns whether there was any.
-    pub fn prune(&mut self, position: LogOrder) -> bool {
+    pub(crate) fn prune(&mut self, position: LogOrder) -> bool {
         let count = self.ahead.len();
         self.ahead.retain(|no, ahead| {
             let is_passed = ahead.until <= position && ahead.held_back.is_empty();
@@ -142,24 +142,28 @@ impl SchemaState {
     }
 
     /// Returns whether the table's rows just after `position` may be older than its plan.
-    pub fn is_ahead(&self, no: TableNo, position: LogOrder) -> bool {
+    pub(crate) fn is_ahead(&self, no: TableNo, position: LogOrder) -> bool {
         self.ahead.get(&no).is_some_and(|it| it.until > position)
     }
 
     /// See [`Ahead::no_rows_until`].
-    pub fn expects_no_rows(&self, no: TableNo, transaction: LogOrder) -> bool {
+    pub(crate) fn expects_no_rows(&self, no: TableNo, transaction: LogOrder) -> bool {
         self.ahead
             .get(&no)
             .is_some_and(|it| it.no_rows_until >= Some(transaction))
     }
 
-    pub fn held_back(&self, no: TableNo) -> &[TableChange] {
+    pub(crate) fn held_back(&self, no: TableNo) -> &[TableChange] {
         self.ahead.get(&no).map_or(&[], |it| &it.held_back)
     }
 }
 
 /// Adds `constraints` to a definition, or removes them.
-pub fn set_constraints(table: &mut TableSchema, constraints: &[TableChange], is_enforced: bool) {
+pub(crate) fn set_constraints(
+    table: &mut TableSchema,
+    constraints: &[TableChange],
+    is_enforced: bool,
+) {
     for constraint in constraints {
         match constraint {
             TableChange::SetNotNull(name) => {
@@ -177,7 +181,7 @@ pub fn set_constraints(table: &mut TableSchema, constraints: &[TableChange], is_
 }
 
 /// Reads the job's schema history without taking the CDC fence.
-pub async fn load_schema_history(ctx: &TaskContext) -> Result<SchemaHistory> {
+pub(crate) async fn load_schema_history(ctx: &TaskContext) -> Result<SchemaHistory> {
     if ctx.job.spec.target.is_archive() {
         return Ok(SchemaHistory::new());
     }

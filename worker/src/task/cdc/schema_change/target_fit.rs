@@ -14,7 +14,7 @@ use crate::stored_tables::{TargetTables, unwritten_columns};
 use crate::task::verify::schema_check::is_same_dialect;
 
 /// With `is_exact`, the target must also have made the changes that it could do without.
-pub fn target_state(
+pub(crate) fn target_state(
     plan: &Plan,
     table: &ChangedTable<'_>,
     stored: &TargetTables,
@@ -201,7 +201,7 @@ fn is_optional(column: &Column) -> bool {
 }
 
 /// Describes a change to the target that keeps it from storing the table's planned rows.
-pub fn find_early_change(table: &TablePlan, stored: &TargetTables) -> Option<String> {
+pub(crate) fn find_early_change(table: &TablePlan, stored: &TargetTables) -> Option<String> {
     let Some(actual) = stored.find(table) else {
         return Some("the table was dropped or renamed".to_owned());
     };
@@ -234,7 +234,7 @@ pub fn find_early_change(table: &TablePlan, stored: &TargetTables) -> Option<Str
 
 /// Returns whether the new columns that `actual` already has hold the values of the source's old rows.
 /// With `is_altered`, the job frees a name before it uses that name again.
-pub async fn has_backfills(
+pub(crate) async fn has_backfills(
     ctx: &TaskContext,
     table: &ChangedTable<'_>,
     actual: &TableSchema,

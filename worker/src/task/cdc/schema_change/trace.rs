@@ -19,7 +19,7 @@ use crate::task::inspect::schema_drift::difference_from_plan;
 
 /// The reason for looking at the source's schema.
 #[derive(Clone, Copy)]
-pub enum Trigger<'t> {
+pub(crate) enum Trigger<'t> {
     Poll,
     Event(&'t SchemaChangeEvent),
     /// An event that no trace explains, so the rows of its tables are unknown.
@@ -31,7 +31,7 @@ pub enum Trigger<'t> {
 
 impl<'t> Trigger<'t> {
     /// Returns the stream's event, if it concerns the table.
-    pub fn event_of(self, no: TableNo) -> Option<&'t SchemaChangeEvent> {
+    pub(crate) fn event_of(self, no: TableNo) -> Option<&'t SchemaChangeEvent> {
         match self {
             Self::Event(event) | Self::Unexplained(event) if event.tables.contains(&no) => {
                 Some(event)
@@ -41,7 +41,7 @@ impl<'t> Trigger<'t> {
     }
 
     /// Returns whether the table's rows cannot be applied until its change is handled.
-    pub fn blocks(self, no: TableNo) -> bool {
+    pub(crate) fn blocks(self, no: TableNo) -> bool {
         matches!(self, Self::Rejection(rejected) if rejected == no)
             || self
                 .event_of(no)
@@ -50,7 +50,7 @@ impl<'t> Trigger<'t> {
 }
 
 /// The changes to decide on.
-pub struct Observed {
+pub(crate) struct Observed {
     pub trace: SchemaTrace,
     /// The source's catalog, unless the trace comes from the spool.
     pub catalog: Option<Inspection>,

@@ -21,10 +21,10 @@ use serde::{Deserialize, Serialize};
 /// Fits a statement within the smallest default of MySQL's `max_allowed_packet`.
 const ROW_BYTES_MAX: usize = 512 << 10;
 /// Ends a row whose frame continues in the next row. Base64 does not use it.
-pub const CONTINUED: char = '&';
+pub(crate) const CONTINUED: char = '&';
 
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct Frame {
+pub(super) struct Frame {
     /// The last position between two transactions that precedes the events.
     pub after: LogOrder,
     pub events: Vec<SpooledEvent>,
@@ -35,7 +35,7 @@ pub struct Frame {
 
 /// The tables as the writer of a frame knew them. The reader may have other plans.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct FrameSchema {
+pub(super) struct FrameSchema {
     pub table_count: u32,
     /// The tables whose changes the writer skipped.
     pub omitted: Vec<TableNo>,
@@ -47,7 +47,7 @@ pub struct FrameSchema {
 
 /// Schema changes that the target needs before the following frames.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct SpooledTrace {
+pub(super) struct SpooledTrace {
     pub trace: SchemaTrace,
     /// The [`layout_hash`] from which each changed table was traced.
     pub layouts: BTreeMap<TableNo, u64>,
@@ -56,7 +56,7 @@ pub struct SpooledTrace {
 }
 
 /// Identifies the columns and the cell format of a table's spooled rows. Spools store the result.
-pub fn layout_hash(table: &TablePlan) -> u64 {
+pub(crate) fn layout_hash(table: &TablePlan) -> u64 {
     let mut hasher = RowHasher::default();
     hasher.cell(
         1,
@@ -160,7 +160,7 @@ impl From<SpooledEvent> for ChangeEvent {
 }
 
 impl Frame {
-    pub fn new(after: LogOrder) -> Frame {
+    pub(super) fn new(after: LogOrder) -> Frame {
         Frame {
             after,
             ..Frame::default()
@@ -168,7 +168,7 @@ impl Frame {
     }
 
     /// Returns the tables that have rows in the frame.
-    pub fn tables(&self) -> BTreeSet<TableNo> {
+    pub(super) fn tables(&self) -> BTreeSet<TableNo> {
         let tables = self.events.iter().filter_map(|event| match event {
             SpooledEvent::Rows(rows) => Some(rows.table),
             _ => None,
@@ -176,7 +176,7 @@ impl Frame {
         tables.collect()
     }
 
-    pub fn to_rows(&self) -> Result<Vec<String>> {
+    pub(crate) fn to_rows(&self) -> Result<Vec<String>> {
         let compress = || -> std::io::Result<Vec<u8>> {
             let mut encoder = zstd::Encoder::new(Vec::new(), 1)?;
             encoder.include_checksum(true)?;
@@ -198,7 +198,7 @@ impl Frame {
     }
 
     /// Decodes the text of a frame's rows, joined without their [`CONTINUED`] marks.
-    pub fn parse(text: &str) -> Option<Frame> {
+    pub(super) fn parse(text: &str) -> Option<Frame> {
         let bytes = BASE64_STANDARD.decode(text).ok()?;
         rmp_serde::from_slice(&zstd::decode_all(bytes.as_slice()).ok()?).ok()
     }

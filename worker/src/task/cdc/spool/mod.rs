@@ -13,7 +13,7 @@
 
 mod frame;
 mod reader;
-pub mod retain_log;
+pub(crate) mod retain_log;
 mod schema;
 mod writer;
 
@@ -37,7 +37,7 @@ use crate::runtime::work_unit_context::TaskContext;
 
 /// The way in which a replay ends, which is known once its reader has nearly got there.
 #[derive(Clone, Default)]
-pub struct SpoolEnd(Arc<OnceLock<ReplayEnd>>);
+pub(crate) struct SpoolEnd(Arc<OnceLock<ReplayEnd>>);
 
 enum ReplayEnd {
     Replayed(LogOrder),
@@ -46,7 +46,7 @@ enum ReplayEnd {
 
 impl SpoolEnd {
     /// Returns the spool's last position, unless a schema change precedes it.
-    pub fn get(&self) -> Option<&LogOrder> {
+    pub(crate) fn get(&self) -> Option<&LogOrder> {
         match self.0.get()? {
             ReplayEnd::Replayed(end) => Some(end),
             ReplayEnd::SchemaChange(_) => None,
@@ -56,7 +56,7 @@ impl SpoolEnd {
     /// Returns the trace to adopt for the replay's schema change. It is reported again until each of
     /// its tables is suspended or has its history. Without a trace, the spool lacks rows of the
     /// event's tables, which need a sync.
-    pub fn stored_trace(&self) -> Option<&SchemaTrace> {
+    pub(crate) fn stored_trace(&self) -> Option<&SchemaTrace> {
         match self.0.get()? {
             ReplayEnd::Replayed(_) => None,
             ReplayEnd::SchemaChange(trace) => trace.as_ref(),
@@ -65,7 +65,7 @@ impl SpoolEnd {
 }
 
 /// Returns whether the stored `head` shows that the spool may have rows or a writer.
-pub fn is_open(head: Option<&String>) -> Result<bool> {
+pub(crate) fn is_open(head: Option<&String>) -> Result<bool> {
     Ok(SpoolHead::parse(head)?.is_some_and(|head| head.is_open))
 }
 
@@ -78,7 +78,7 @@ fn is_supported(ctx: &TaskContext) -> bool {
 ///
 /// With `appends`, the spool keeps growing during its replay. The stream ends with a schema change, or
 /// with an `Idle` event at the spool's end, after which the caller must commit and open another.
-pub async fn replay(
+pub(crate) async fn replay(
     ctx: &TaskContext,
     head: Option<&String>,
     plan: &Arc<Plan>,
@@ -116,7 +116,10 @@ pub async fn replay(
 }
 
 /// Takes the spool's fence and returns its end, if it is open. `stored` was read under the CDC fence.
-pub async fn final_end(ctx: &TaskContext, stored: &StoredCheckpoints) -> Result<Option<Position>> {
+pub(crate) async fn final_end(
+    ctx: &TaskContext,
+    stored: &StoredCheckpoints,
+) -> Result<Option<Position>> {
     if !is_open(stored.lanes.get(&SPOOL_HEAD_LANE))? {
         return Ok(None);
     }
@@ -125,7 +128,7 @@ pub async fn final_end(ctx: &TaskContext, stored: &StoredCheckpoints) -> Result<
 }
 
 /// Returns the tables whose spooled definitions may include schema changes after the spool's end.
-pub fn tables_ahead_of_end(stored: &StoredCheckpoints) -> Result<Vec<TableNo>> {
+pub(crate) fn tables_ahead_of_end(stored: &StoredCheckpoints) -> Result<Vec<TableNo>> {
     let head = SpoolHead::parse(stored.lanes.get(&SPOOL_HEAD_LANE))?;
     let end = head.map(|head| head.end.order).unwrap_or_default();
     let mut tables = writer::parse_tables_ahead(&stored.lanes)?;
@@ -134,7 +137,7 @@ pub fn tables_ahead_of_end(stored: &StoredCheckpoints) -> Result<Vec<TableNo>> {
 }
 
 /// Discards the spool, if there is one, because the job continues at `position` instead.
-pub async fn restart_at(
+pub(crate) async fn restart_at(
     ctx: &TaskContext,
     stored: &StoredCheckpoints,
     position: &Position,
@@ -186,7 +189,10 @@ impl ChangeStream for Replay {
 
 /// Returns the changes after `request.after` from the spool and then from the source, for a reader
 /// that applies none.
-pub async fn read_ahead(ctx: &TaskContext, request: StreamRequest) -> Result<Box<ReadAhead>> {
+pub(crate) async fn read_ahead(
+    ctx: &TaskContext,
+    request: StreamRequest,
+) -> Result<Box<ReadAhead>> {
     let source = ctx.source()?;
     let history = super::load_schema_history(ctx).await?;
     let (spool, changes) = if is_supported(ctx) {
@@ -214,7 +220,7 @@ pub async fn read_ahead(ctx: &TaskContext, request: StreamRequest) -> Result<Box
     }))
 }
 
-pub struct ReadAhead {
+pub(crate) struct ReadAhead {
     spool: Option<SpoolReader>,
     source: Box<dyn Connector>,
     request: StreamRequest,
@@ -225,7 +231,7 @@ pub struct ReadAhead {
 
 impl ReadAhead {
     /// Returns whether the last event came from the spool.
-    pub fn is_spooled(&self) -> bool {
+    pub(crate) fn is_spooled(&self) -> bool {
         self.spool.is_some()
     }
 }

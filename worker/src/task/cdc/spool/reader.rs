@@ -22,7 +22,7 @@ use super::writer::SpoolHead;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::apply::buffer::spool_session;
 
-pub struct SpoolReader {
+pub(super) struct SpoolReader {
     session: Box<dyn TargetApplier>,
     /// See [`StreamRequest::since`].
     since: BTreeMap<TableNo, LogOrder>,
@@ -50,7 +50,7 @@ pub struct SpoolReader {
 }
 
 impl SpoolReader {
-    pub async fn open(
+    pub(super) async fn open(
         ctx: &TaskContext,
         request: &StreamRequest,
         history: &SchemaHistory,
@@ -74,12 +74,12 @@ impl SpoolReader {
         })
     }
 
-    pub fn position(&self) -> &Position {
+    pub(super) fn position(&self) -> &Position {
         &self.position
     }
 
     /// Ends any other session's writes to the spool, whose end is then final.
-    pub async fn take_fence(&mut self) -> Result<()> {
+    pub(super) async fn take_fence(&mut self) -> Result<()> {
         let stored = self.session.begin().await?;
         let head = SpoolHead::parse(stored.lanes.get(&SPOOL_HEAD_LANE))?;
         self.end = head.map(|head| head.end.order).unwrap_or_default();
@@ -88,7 +88,7 @@ impl SpoolReader {
 
     /// Returns the next event, or `None` at the present end of the spool. The reader must not be used
     /// after a schema change.
-    pub async fn next(&mut self) -> Result<Option<ChangeEvent>> {
+    pub(super) async fn next(&mut self) -> Result<Option<ChangeEvent>> {
         loop {
             while let Some(event) = self.events.pop_front() {
                 if let Some(gap) = self.gap_at(&event) {
@@ -106,7 +106,7 @@ impl SpoolReader {
     }
 
     /// Deletes the frames that the checkpoint `applied` covers.
-    pub async fn trim(&mut self, applied: LogOrder) -> Result<()> {
+    pub(super) async fn trim(&mut self, applied: LogOrder) -> Result<()> {
         let covered = self
             .untrimmed
             .iter()

@@ -32,7 +32,7 @@ struct Needed {
     is_read: bool,
 }
 
-pub async fn run(ctx: &TaskContext, task: RetainLogTask) -> Result<TaskResult> {
+pub(crate) async fn run(ctx: &TaskContext, task: RetainLogTask) -> Result<TaskResult> {
     let source = ctx.source()?;
     let error = retain(ctx, &*source, &task).await;
     if task.is_required || error.class == ErrorClass::Fenced {

@@ -22,10 +22,10 @@ use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::schema_change::planning::plan_trace;
 
 /// How each table at the spool's end differs from the checkpoint. It is stored with the spool's head.
-pub type TablesAhead = BTreeMap<TableNo, TableAhead>;
+pub(super) type TablesAhead = BTreeMap<TableNo, TableAhead>;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct TableAhead {
+pub(super) struct TableAhead {
     /// The position in the spool from which the entry applies.
     from: LogOrder,
     /// `None` if the plan is unchanged.
@@ -36,7 +36,7 @@ pub struct TableAhead {
 
 impl TableAhead {
     /// Returns whether the plan may include schema changes after `position`.
-    pub fn is_ahead_of(&self, position: LogOrder) -> bool {
+    pub(crate) fn is_ahead_of(&self, position: LogOrder) -> bool {
         self.plan.is_some()
             && self
                 .history
@@ -46,7 +46,7 @@ impl TableAhead {
 }
 
 /// The plans and the schema history with which the writer reads the source.
-pub struct SpoolSchema {
+pub(super) struct SpoolSchema {
     pub plan: Arc<Plan>,
     pub ahead: TablesAhead,
     request: StreamRequest,
@@ -55,7 +55,7 @@ pub struct SpoolSchema {
 
 /// Returns whether the target already reflects a trace of table `no` up to `traced_to`, because CDC
 /// has adopted it or a later one, or because the table is suspended or was copied afterwards.
-pub fn is_superseded(
+pub(crate) fn is_superseded(
     since: &BTreeMap<TableNo, LogOrder>,
     history: &SchemaHistory,
     no: TableNo,
@@ -67,7 +67,7 @@ pub fn is_superseded(
 
 impl SpoolSchema {
     /// Starts with the definitions at the checkpoint.
-    pub fn new(plan: Arc<Plan>, request: StreamRequest, history: SchemaHistory) -> Self {
+    pub(super) fn new(plan: Arc<Plan>, request: StreamRequest, history: SchemaHistory) -> Self {
         Self {
             plan,
             ahead: TablesAhead::new(),
@@ -77,7 +77,7 @@ impl SpoolSchema {
     }
 
     /// Applies the `stored` entries of an earlier writer that the checkpoint has not overtaken.
-    pub fn resume(&mut self, stored: TablesAhead) {
+    pub(super) fn resume(&mut self, stored: TablesAhead) {
         for (no, table) in stored {
             let since = &self.request.since;
             let is_obsolete = match &table.history {
@@ -104,7 +104,7 @@ impl SpoolSchema {
         self.ahead.insert(no, table);
     }
 
-    pub async fn changes(
+    pub(super) async fn changes(
         &mut self,
         source: &dyn CdcSource,
         after: &Position,
@@ -116,7 +116,7 @@ impl SpoolSchema {
     }
 
     /// Describes a frame with rows of `tables`.
-    pub fn describe(&self, tables: BTreeSet<TableNo>) -> FrameSchema {
+    pub(super) fn describe(&self, tables: BTreeSet<TableNo>) -> FrameSchema {
         let omitted = self
             .request
             .since
@@ -135,7 +135,7 @@ impl SpoolSchema {
 
     /// Adopts the source's current definitions from position `end` on. Returns `None` if the source
     /// has no traces.
-    pub async fn trace(
+    pub(super) async fn trace(
         &mut self,
         ctx: &TaskContext,
         source: &dyn CdcSource,
@@ -207,7 +207,7 @@ impl SpoolSchema {
     }
 
     /// Omits the changes of `tables` from position `from` on. Returns whether that is new.
-    pub fn omit(&mut self, tables: &[TableNo], from: LogOrder) -> bool {
+    pub(super) fn omit(&mut self, tables: &[TableNo], from: LogOrder) -> bool {
         let mut is_new = false;
         for no in tables {
             if self.request.since.get(no) != Some(&SKIP_ALL_CHANGES) {
@@ -226,7 +226,7 @@ impl SpoolSchema {
 
     /// Ignores the unplanned tables of `change`, which CDC finds in the catalog. Returns whether that
     /// is new.
-    pub fn ignore_unplanned(&mut self, change: &SchemaChangeEvent) -> bool {
+    pub(crate) fn ignore_unplanned(&mut self, change: &SchemaChangeEvent) -> bool {
         let ignored = &mut self.request.strangers;
         let known = ignored.len();
         ignored.extend(change.new.iter().cloned());

@@ -30,7 +30,7 @@ const TRACES_MAX: u32 = 3;
 
 /// The stored state of a spool. It remains when the spool closes, so that row numbers never repeat.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct SpoolHead {
+pub(super) struct SpoolHead {
     /// Whether the spool may have rows or a writer.
     pub is_open: bool,
     next_row: u32,
@@ -38,14 +38,14 @@ pub struct SpoolHead {
 }
 
 impl SpoolHead {
-    pub fn parse(text: Option<&String>) -> Result<Option<SpoolHead>> {
+    pub(super) fn parse(text: Option<&String>) -> Result<Option<SpoolHead>> {
         text.map(|text| stored::from_json(text.as_bytes()))
             .transpose()
             .map_err(invalid_head)
     }
 
     /// Returns the end of the job's spool, if it has one, without taking a fence.
-    pub async fn read_end(ctx: &TaskContext) -> Result<Option<Position>> {
+    pub(crate) async fn read_end(ctx: &TaskContext) -> Result<Option<Position>> {
         let row = spool_session(ctx)
             .await?
             .read_spool(SPOOL_HEAD_LANE)
@@ -74,7 +74,7 @@ impl SpoolHead {
     }
 }
 
-pub fn parse_tables_ahead(lanes: &BTreeMap<u32, String>) -> Result<TablesAhead> {
+pub(crate) fn parse_tables_ahead(lanes: &BTreeMap<u32, String>) -> Result<TablesAhead> {
     let text = lanes.get(&SPOOL_SCHEMA_LANE).map_or("{}", String::as_str);
     let tables: BTreeMap<TableNo, serde_json::Value> =
         serde_json::from_str(text).map_err(invalid_head)?;
@@ -103,7 +103,7 @@ fn invalid_head(error: serde_json::Error) -> Error {
 }
 
 /// The holder of the spool's fence.
-pub struct SpoolWriter {
+pub(super) struct SpoolWriter {
     session: Box<dyn TargetApplier>,
     /// The state after the events that were received so far.
     head: SpoolHead,
@@ -122,7 +122,7 @@ pub struct SpoolWriter {
 
 impl SpoolWriter {
     /// Takes the spool's fence. The spool continues at its end or at `applied`, whichever is later.
-    pub async fn claim(ctx: &TaskContext, applied: &Position) -> Result<SpoolWriter> {
+    pub(crate) async fn claim(ctx: &TaskContext, applied: &Position) -> Result<SpoolWriter> {
         let mut session = spool_session(ctx).await?;
         let lanes = session.begin().await?.lanes;
         let stored = SpoolHead::parse(lanes.get(&SPOOL_HEAD_LANE))?;
@@ -151,17 +151,17 @@ impl SpoolWriter {
         })
     }
 
-    pub fn end(&self) -> &Position {
+    pub(super) fn end(&self) -> &Position {
         &self.head.end
     }
 
     /// Records that the spool is open, through a session that holds the CDC fence.
-    pub async fn announce(&mut self, cdc_session: &mut dyn TargetApplier) -> Result<()> {
+    pub(crate) async fn announce(&mut self, cdc_session: &mut dyn TargetApplier) -> Result<()> {
         self.head.commit(cdc_session, None).await
     }
 
     /// Deletes all rows, which a checkpoint at `end` does not need.
-    pub async fn close_at(&mut self, end: &Position) -> Result<()> {
+    pub(crate) async fn close_at(&mut self, end: &Position) -> Result<()> {
         self.session.trim_spool(self.head.next_row).await?;
         self.head.end.clone_from(end);
         self.head.is_open = false;
@@ -170,7 +170,7 @@ impl SpoolWriter {
     }
 
     /// Opens the source's change log at the spool's end.
-    pub async fn open_source(
+    pub(crate) async fn open_source(
         &mut self,
         ctx: &TaskContext,
         schema: &mut SpoolSchema,
@@ -195,7 +195,7 @@ impl SpoolWriter {
 
     /// Appends `changes` up to one that must not be stored, and describes that one. Calls `on_commit`
     /// with each new end of the spool.
-    pub async fn append(
+    pub(super) async fn append(
         mut self,
         ctx: &TaskContext,
         mut schema: SpoolSchema,

@@ -12,7 +12,7 @@ use crate::runtime::loaded_job::LoadedJob;
 use crate::runtime::work_unit_context::TaskContext;
 
 /// Describes the unplanned foreign keys from and to the tables that the job `reload` copied.
-pub async fn find_unplanned_keys(
+pub(crate) async fn find_unplanned_keys(
     ctx: &TaskContext,
     followed: &[&TablePlan],
     reload: &LoadedJob,
@@ -46,7 +46,10 @@ pub async fn find_unplanned_keys(
 }
 
 /// Returns those of the given foreign keys that no longer exist on the target.
-pub async fn find_dropped_keys(ctx: &TaskContext, mut at_risk: Vec<String>) -> Result<Vec<String>> {
+pub(crate) async fn find_dropped_keys(
+    ctx: &TaskContext,
+    mut at_risk: Vec<String>,
+) -> Result<Vec<String>> {
     if !at_risk.is_empty() {
         let tables = ctx.target()?.writable()?.definitions().await?;
         let present: BTreeSet<String> = tables.iter().flat_map(keys).map(describe).collect();

@@ -34,7 +34,7 @@ use crate::task::cutover::endpoint::block_reloaded_tables;
 use crate::task::schema::{mirror_objects, port_objects, saved_access};
 use crate::task::verify::repair::{replaced_rows, rewrite_report};
 
-pub async fn run(ctx: &TaskContext, join: TableSwapTask) -> Result<TaskResult> {
+pub(crate) async fn run(ctx: &TaskContext, join: TableSwapTask) -> Result<TaskResult> {
     let contexts = &ctx.shared.contexts;
     let job = contexts
         .get(join.job, &join.uid, 0, &PlanScope::Whole)

@@ -36,7 +36,7 @@ const SMALL_TABLE_BYTES: u64 = 16 << 20;
 /// The first interval at which a source is polled for writes; later ones double.
 const WATCH_INTERVAL: Duration = Duration::from_millis(100);
 
-pub async fn run(ctx: &TaskContext, task: SnapshotTask) -> Result<TaskResult> {
+pub(crate) async fn run(ctx: &TaskContext, task: SnapshotTask) -> Result<TaskResult> {
     let result = match &task {
         SnapshotTask::Take(request) => return open::take(ctx, request).await,
         SnapshotTask::Import(request) => return open::import(ctx, request).await,

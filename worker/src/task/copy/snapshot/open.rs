@@ -24,7 +24,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 type SnapshotWithMarker = (Box<dyn Snapshot>, Option<WriteCounters>);
 
-pub async fn take(ctx: &TaskContext, options: &OpenSnapshotRequest) -> Result<TaskResult> {
+pub(super) async fn take(ctx: &TaskContext, options: &OpenSnapshotRequest) -> Result<TaskResult> {
     ctx.shared.lock_yields.take_snapshot_yield(ctx.lease.job);
     let taking = Box::pin(async {
         let (snapshot, marker) = take_any(ctx, options).await?;
@@ -87,7 +87,7 @@ async fn take_any(ctx: &TaskContext, options: &OpenSnapshotRequest) -> Result<Sn
 
 /// Imports another worker's snapshot. On any failure, this worker leaves the reading to the other
 /// workers.
-pub async fn import(ctx: &TaskContext, options: &OpenSnapshotRequest) -> Result<TaskResult> {
+pub(super) async fn import(ctx: &TaskContext, options: &OpenSnapshotRequest) -> Result<TaskResult> {
     // The session to which this worker has yielded may rely on the end of that snapshot, as CREATE
     // INDEX CONCURRENTLY does.
     if ctx.shared.lock_yields.take_snapshot_yield(ctx.lease.job)

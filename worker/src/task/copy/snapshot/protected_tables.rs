@@ -23,7 +23,7 @@ struct SnapshotWithTables {
     counts: BTreeMap<TableRef, (TableCount, Vec<u64>)>,
 }
 
-pub async fn read_and_unlock(
+pub(crate) async fn read_and_unlock(
     ctx: &TaskContext,
     options: &OpenSnapshotRequest,
     mut snapshot: Box<dyn Snapshot>,

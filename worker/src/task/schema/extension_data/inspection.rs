@@ -26,7 +26,7 @@ fn has_tables(objects: &[SchemaObject]) -> bool {
 type Inspected<'a> = (&'a dyn Connector, &'a mut Vec<SchemaObject>);
 
 /// Accounts for the extension tables that have rows, and makes the omitted ones optional.
-pub async fn run(
+pub(crate) async fn run(
     (source, target): (Inspected<'_>, Inspected<'_>),
     spec: &JobSpec,
 ) -> Result<Vec<Item>> {
@@ -48,7 +48,7 @@ pub async fn run(
 }
 
 /// Without `tries_merges`, lists only the exclusions and omissions that are known without a merge.
-pub async fn list_tables(
+pub(crate) async fn list_tables(
     source: &dyn Connector,
     target: &dyn Connector,
     spec: &JobSpec,
@@ -207,7 +207,7 @@ fn undated_jobs(table: &ExtensionTable) -> Option<Item> {
 }
 
 /// Returns whether a restore must not start the scheduled jobs that it has copied from `archive`.
-pub async fn has_undated_jobs(archive: &dyn Connector, spec: &JobSpec) -> Result<bool> {
+pub(crate) async fn has_undated_jobs(archive: &dyn Connector, spec: &JobSpec) -> Result<bool> {
     let tables = open_reader(archive, Role::Source).await?.tables();
     let mut carried = tables
         .iter()

@@ -4,7 +4,7 @@
 //! A row of the target's checkpoint table records which rows the job has written. It serves both
 //! directions, and is extended before a merge commits.
 
-pub mod inspection;
+pub(crate) mod inspection;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -181,7 +181,7 @@ async fn carried(
 
 /// Returns the planned tables that the target lacks. The rows that creating their extensions inserts
 /// belong to the job.
-pub async fn absent_tables(ctx: &TaskContext) -> Result<Vec<String>> {
+pub(crate) async fn absent_tables(ctx: &TaskContext) -> Result<Vec<String>> {
     let mut absent = planned(ctx.plan()?);
     if absent.is_empty() || !merges_rows(ctx) || ctx.job.spec.target.is_archive() {
         return Ok(Vec::new());
@@ -192,7 +192,7 @@ pub async fn absent_tables(ctx: &TaskContext) -> Result<Vec<String>> {
 }
 
 /// Gives the target the source's current rows. The job has just `created` some tables.
-pub async fn sync(ctx: &TaskContext, created: &[String]) -> Result<()> {
+pub(crate) async fn sync(ctx: &TaskContext, created: &[String]) -> Result<()> {
     if merges_rows(ctx) && !planned(ctx.plan()?).is_empty() {
         Box::pin(merge(ctx, Side::Target, Pass::Complete, created)).await?;
     }
@@ -201,7 +201,7 @@ pub async fn sync(ctx: &TaskContext, created: &[String]) -> Result<()> {
 
 /// Like [`sync`], but the rows may name objects that do not exist yet. The last merge reports the
 /// errors that remain.
-pub async fn sync_early(ctx: &TaskContext, created: &[String]) -> Result<()> {
+pub(crate) async fn sync_early(ctx: &TaskContext, created: &[String]) -> Result<()> {
     if ctx.job.spec.target.is_archive() {
         return Ok(());
     }
@@ -216,7 +216,7 @@ pub async fn sync_early(ctx: &TaskContext, created: &[String]) -> Result<()> {
 
 /// Inserts the settings that the source has gained, which a rejected row may need. Returns whether
 /// there were any.
-pub async fn insert_missing_settings(ctx: &TaskContext) -> bool {
+pub(crate) async fn insert_missing_settings(ctx: &TaskContext) -> bool {
     let spec = &ctx.job.spec;
     let applies = ctx.plan().is_ok()
         && !spec.target.is_archive()
@@ -252,7 +252,7 @@ fn merges_at_cutover(ctx: &TaskContext, step: &CutoverTask) -> Result<bool> {
 }
 
 /// Merges before the downtime. In the first cutover, the task that creates the objects does that.
-pub async fn prepare_cutover(ctx: &TaskContext, step: &CutoverTask) -> Result<()> {
+pub(crate) async fn prepare_cutover(ctx: &TaskContext, step: &CutoverTask) -> Result<()> {
     if !step.is_first && merges_at_cutover(ctx, step)? {
         Box::pin(merge(ctx, step.to, Pass::Complete, &[])).await?;
     }
@@ -287,7 +287,7 @@ fn old_side_warnings(merged: &Merged) -> Vec<Check> {
 }
 
 /// Tries [`finish_cutover`], and returns its failure or the warnings about the old side.
-pub async fn check_cutover(ctx: &TaskContext, step: &CutoverTask) -> Vec<Check> {
+pub(crate) async fn check_cutover(ctx: &TaskContext, step: &CutoverTask) -> Vec<Check> {
     let failure = match hand_over(ctx, step, Pass::Trial).await {
         Ok(merged) => return old_side_warnings(&merged),
         Err(error) => error.failure,
@@ -303,7 +303,7 @@ pub async fn check_cutover(ctx: &TaskContext, step: &CutoverTask) -> Vec<Check> 
 }
 
 /// Merges the last changes, and pauses the jobs of the old side if the whole database moves.
-pub async fn finish_cutover(ctx: &TaskContext, step: &CutoverTask) -> Result<()> {
+pub(crate) async fn finish_cutover(ctx: &TaskContext, step: &CutoverTask) -> Result<()> {
     hand_over(ctx, step, Pass::Downtime).await.map(drop)
 }
 

@@ -45,7 +45,7 @@ const LANES_MAX: u32 = 4;
 const RANGES_MAX: u64 = 4_096;
 
 /// Returns one result for each table of the job.
-pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
+pub(crate) async fn run(ctx: &TaskContext) -> Result<TaskResult> {
     let (plan, spec, target) = (ctx.plan()?, &ctx.job.spec, ctx.target()?);
     let mut existing = Box::pin(existing_tables(ctx)).await?;
     let mut evaluator = target.row_evaluator().await?;

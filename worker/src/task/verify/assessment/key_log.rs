@@ -18,7 +18,7 @@ const EXAMPLES_MAX: usize = 3;
 
 /// The meaning of a logged key.
 #[derive(Clone, Copy)]
-pub enum Entry {
+pub(super) enum Entry {
     Row,
     /// A row that has this key only if a loss is accepted.
     ConditionalRow,
@@ -46,14 +46,14 @@ impl Tally {
 /// The rows with one key, by constraint and [`Entry`].
 type Group = BTreeMap<usize, [Tally; 4]>;
 
-pub struct Violated {
+pub(super) struct Violated {
     pub constraint: usize,
     pub violation: Violation,
     pub rows: u64,
     pub examples: Vec<Example>,
 }
 
-pub struct KeyLog {
+pub(super) struct KeyLog {
     /// The key's hash; the read, constraint and entry; the offset and length of the description.
     records: HashSpool,
     descriptions: BufWriter<File>,
@@ -64,7 +64,7 @@ pub struct KeyLog {
 }
 
 impl KeyLog {
-    pub fn new() -> Result<KeyLog> {
+    pub(super) fn new() -> Result<KeyLog> {
         Ok(KeyLog {
             records: HashSpool::default(),
             descriptions: BufWriter::new(tempfile::tempfile().map_err(temporary_file_error)?),
@@ -76,17 +76,17 @@ impl KeyLog {
     }
 
     /// Returns the number of a new read, whose entries count only after [`KeyLog::complete_read`].
-    pub fn begin_read(&mut self) -> u128 {
+    pub(crate) fn begin_read(&mut self) -> u128 {
         self.reads += 1;
         self.incomplete_reads.insert(self.reads);
         self.reads
     }
 
-    pub fn complete_read(&mut self, read: u128) {
+    pub(crate) fn complete_read(&mut self, read: u128) {
         self.incomplete_reads.remove(&read);
     }
 
-    pub fn push(
+    pub(super) fn push(
         &mut self,
         (read, constraint, key_set): (u128, usize, usize),
         key: &[Option<&[u8]>],
@@ -113,7 +113,7 @@ impl KeyLog {
             .map_err(temporary_file_error)
     }
 
-    pub async fn into_violations(self, constraints: &[Constraint]) -> Result<Vec<Violated>> {
+    pub(crate) async fn into_violations(self, constraints: &[Constraint]) -> Result<Vec<Violated>> {
         let file = self
             .descriptions
             .into_inner()

@@ -1,5 +1,5 @@
 //! The tasks of an assessment: the scan of values, and the evaluation of the target's constraints.
 
-pub mod constraint_scan;
+pub(crate) mod constraint_scan;
 mod key_log;
-pub mod value_scan;
+pub(crate) mod value_scan;

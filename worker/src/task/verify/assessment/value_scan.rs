@@ -14,7 +14,11 @@ use crate::task::copy::read_ahead;
 use crate::task::copy::transforming_reader::resolve_salts;
 use crate::task::verify::throttled_range_reader::RangeScan;
 
-pub async fn run(ctx: &TaskContext, table: &TablePlan, range: PartitionSpec) -> Result<TaskResult> {
+pub(crate) async fn run(
+    ctx: &TaskContext,
+    table: &TablePlan,
+    range: PartitionSpec,
+) -> Result<TaskResult> {
     let (spec, plan, source) = (&ctx.job.spec, ctx.plan()?, ctx.source()?);
     let decoders = connector::cell_decoders(plan.source.engine);
     let salts = table

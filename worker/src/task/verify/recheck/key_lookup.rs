@@ -19,7 +19,7 @@ const KEYS_MAX: usize = 500;
 const RANGE_ROWS_MIN: usize = 10_000;
 
 /// The key values of one side's rows, by key hash.
-pub struct KeySpool {
+pub(crate) struct KeySpool {
     /// The positions of the key columns. Empty if the rows cannot be read by key.
     columns: Vec<usize>,
     /// The tag that precedes the digits of an integer.
@@ -28,7 +28,7 @@ pub struct KeySpool {
 }
 
 impl KeySpool {
-    pub fn new(range: &RangeReader<'_>) -> KeySpool {
+    pub(crate) fn new(range: &RangeReader<'_>) -> KeySpool {
         let (spec, table, hasher) = (&range.ctx.job.spec, &range.table, range.hasher());
         let is_integer = |column: Option<&Column>| {
             column.is_some_and(|it| matches!(it.canonical, CanonicalType::Int { .. }))
@@ -59,7 +59,7 @@ impl KeySpool {
         }
     }
 
-    pub fn add(&mut self, key: u128, cells: &[Option<&[u8]>]) {
+    pub(crate) fn add(&mut self, key: u128, cells: &[Option<&[u8]>]) {
         match self.pack(cells) {
             Some([low, high]) => self.spool.push([key, low, high]),
             None => self.columns.clear(),
@@ -80,7 +80,7 @@ impl KeySpool {
 
 /// The differing rows of a range. The arrays are indexed by side.
 #[derive(Default)]
-pub struct DifferingKeys {
+pub(crate) struct DifferingKeys {
     pub conditions: [String; 2],
     /// The number of rows that the first read found with each key hash.
     pub first_read: [BTreeMap<u128, u64>; 2],
@@ -88,7 +88,7 @@ pub struct DifferingKeys {
 
 impl DifferingKeys {
     /// Returns `None` if the range must be read as a whole.
-    pub async fn new(
+    pub(crate) async fn new(
         range: &RangeReader<'_>,
         sides: [&KeySpool; 2],
         mismatches: &MismatchList,

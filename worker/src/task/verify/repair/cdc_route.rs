@@ -14,7 +14,10 @@ use crate::runtime::work_unit_context::TaskContext;
 type Route = [String; 3];
 
 /// Returns the lane and text that a CDC task must store, unless they are stored already.
-pub fn missing_record(ctx: &TaskContext, stored: &StoredCheckpoints) -> Option<(u32, String)> {
+pub(crate) fn missing_record(
+    ctx: &TaskContext,
+    stored: &StoredCheckpoints,
+) -> Option<(u32, String)> {
     let spec = &ctx.job.spec;
     let is_live =
         spec.follow == FollowMode::Live && spec.reload.is_none() && !spec.target.is_archive();
@@ -24,7 +27,7 @@ pub fn missing_record(ctx: &TaskContext, stored: &StoredCheckpoints) -> Option<(
 }
 
 /// Fails a repair if a job that its client has not found replicates the same databases.
-pub async fn ensure_no_unknown_job(ctx: &TaskContext) -> Result<()> {
+pub(crate) async fn ensure_no_unknown_job(ctx: &TaskContext) -> Result<()> {
     let spec = &ctx.job.spec;
     let writes = matches!(&spec.purpose, JobPurpose::Repair(repair) if !repair.dry_run);
     if !writes || spec.knows_cdc_job || spec.overwrite_active_target {

@@ -14,7 +14,7 @@ use crate::task::verify::range_hashing::RangeReader;
 
 /// Returns `mismatches` with all rows of each duplicated key marked as different, or `None` if the
 /// staged target rows in `index` have no such key.
-pub async fn widen(
+pub(super) async fn widen(
     range: &RangeReader<'_>,
     mismatches: &MismatchList,
     index: &HashSpool,

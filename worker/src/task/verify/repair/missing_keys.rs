@@ -15,7 +15,7 @@ use crate::task::schema::sync_definitions;
 use crate::task::verify::schema_check;
 
 /// Creates the keys and indexes that the target's tables lack. Fails if any remains missing.
-pub async fn create(ctx: &TaskContext) -> Result<TaskResult> {
+pub(crate) async fn create(ctx: &TaskContext) -> Result<TaskResult> {
     // A repair's plan has the target's definitions instead of those that a migration creates.
     let mut header = ctx.plan()?.clone();
     let existing = std::mem::take(&mut header.tables);

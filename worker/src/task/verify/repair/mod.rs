@@ -3,14 +3,14 @@
 //! This file runs the range tasks of a repair job, which count the differences in a dry run and
 //! after the job's sync.
 
-pub mod cdc_route;
+pub(crate) mod cdc_route;
 mod duplicate_keys;
-pub mod missing_keys;
-pub mod replaced_rows;
-pub mod resync_part;
+pub(crate) mod missing_keys;
+pub(crate) mod replaced_rows;
+pub(crate) mod resync_part;
 mod rewrite;
 mod row_writer;
-pub mod saved_rows;
+pub(crate) mod saved_rows;
 mod snapshot_part;
 mod staged_rows;
 mod unmatched_rows;
@@ -22,13 +22,13 @@ use common::spec::job::JobPurpose;
 use common::verify::{DifferenceCounts, RepairResult, TableRange};
 use connector_base::{Error, Result};
 
-pub use self::rewrite::rewrite_report;
+pub(crate) use self::rewrite::rewrite_report;
 use super::range_comparison::compare_range;
 use super::range_hashing::RangeReader;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::row_scope;
 
-pub async fn run(
+pub(crate) async fn run(
     ctx: &TaskContext,
     number: u32,
     spec: Option<Box<TableRange>>,

@@ -24,7 +24,7 @@ use crate::task::verify::range_hashing::{RangeReader, TargetHashing};
 
 /// Applies the deletion limit to the swap of each pair of live and staging table, and saves the rows
 /// that it would remove or change. Returns a note that says where, if there are any.
-pub async fn before_swap(
+pub(crate) async fn before_swap(
     ctx: &TaskContext,
     tables: &[(&TablePlan, &TablePlan)],
 ) -> Result<Option<String>> {

@@ -45,7 +45,7 @@ use crate::task::verify::table_split;
 /// The time that other shards get to delete the rows that have moved to a rejected part.
 const SIBLING_WAIT: Duration = Duration::from_millis(250);
 
-pub async fn run(ctx: &TaskContext, part: ResyncPart) -> Result<TaskResult> {
+pub(crate) async fn run(ctx: &TaskContext, part: ResyncPart) -> Result<TaskResult> {
     let table = ctx.table(part.table)?;
     let (columns, ranges) = match part.range.clone() {
         Some((columns, range)) => (columns, vec![range]),

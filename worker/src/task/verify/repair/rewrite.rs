@@ -27,7 +27,7 @@ use crate::task::verify::range_hashing::RangeReader;
 const BISECTIONS_MAX: u32 = 256;
 
 /// Returns the report of a part's first pass. See `RewriteStage::Comparing`.
-pub fn comparison_report(
+pub(crate) fn comparison_report(
     at_target: Digest,
     counts: DifferenceCounts,
     result: Option<TaskResult>,
@@ -44,20 +44,20 @@ pub fn comparison_report(
 }
 
 /// Adds the note about saved rows to a part's result. See `RewriteStage::Approved`.
-pub fn rewrite_report(note: Option<String>, result: TaskResult) -> TaskResult {
+pub(crate) fn rewrite_report(note: Option<String>, result: TaskResult) -> TaskResult {
     result.with_findings(|findings| findings.saved_rows = note)
 }
 
 /// The differences that a user has chosen to repair. An empty list selects all.
 #[derive(Default)]
-pub struct Selection<'a> {
+pub(super) struct Selection<'a> {
     pub classes: &'a [DifferenceKind],
     pub key_hashes: BTreeSet<&'a str>,
 }
 
 impl<'a> Selection<'a> {
     /// With unknown ownership, a differing row is overwritten only if `only` names that class.
-    pub fn new(
+    pub(super) fn new(
         range: &RangeReader<'_>,
         only: &'a [DifferenceKind],
         key_hashes: BTreeSet<&'a str>,
@@ -72,11 +72,11 @@ impl<'a> Selection<'a> {
         }
     }
 
-    pub fn is_all(&self) -> bool {
+    pub(super) fn is_all(&self) -> bool {
         self.classes.is_empty() && self.key_hashes.is_empty()
     }
 
-    pub fn contains(&self, row: &RowMismatch) -> bool {
+    pub(super) fn contains(&self, row: &RowMismatch) -> bool {
         !matches!(
             row.class,
             DifferenceKind::Representation | DifferenceKind::InFlight
@@ -89,7 +89,7 @@ impl<'a> Selection<'a> {
 }
 
 /// Rewrites `mismatches`, from `source_rows` if those are staged already.
-pub async fn run(
+pub(super) async fn run(
     range: &mut RangeReader<'_>,
     mut writer: RepairWriter<'_>,
     mismatches: &MismatchList,
@@ -210,7 +210,7 @@ async fn update_rows(
     }
 }
 
-pub fn is_rejection(error: &Error) -> bool {
+pub(crate) fn is_rejection(error: &Error) -> bool {
     error.class == ErrorClass::Permanent
         && matches!(
             error.failure.code,
@@ -220,7 +220,7 @@ pub fn is_rejection(error: &Error) -> bool {
 
 /// The locations of staged rows by what happens to them, in the order in which they were read.
 #[derive(Default)]
-pub struct RowLocations {
+pub(super) struct RowLocations {
     /// Target rows.
     deleted: HashSpool,
     overwritten: HashSpool,
@@ -231,7 +231,7 @@ pub struct RowLocations {
 
 impl RowLocations {
     /// A row that was deleted before it could be staged is left to the next comparison or the replay.
-    pub async fn find(
+    pub(super) async fn find(
         mismatches: &MismatchList,
         old_index: &HashSpool,
         new_index: &HashSpool,
@@ -271,7 +271,7 @@ impl RowLocations {
     }
 
     /// Returns the target rows to save, by action.
-    pub fn lost(&self) -> [(&'static str, &HashSpool); 2] {
+    pub(super) fn lost(&self) -> [(&'static str, &HashSpool); 2] {
         [
             ("deleted", &self.deleted),
             ("overwritten", &self.overwritten),

@@ -25,7 +25,7 @@ use crate::task::verify::range_hashing::RangeReader;
 
 /// The operation that a repair applies to rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RepairOperation {
+pub(super) enum RepairOperation {
     Delete,
     /// Each batch of updates is committed, so that a deferred constraint rejects the right batch.
     Update,
@@ -35,7 +35,7 @@ pub enum RepairOperation {
 }
 
 /// Writes the repairs of one range, and tracks the size of the open transaction.
-pub struct RepairWriter<'a> {
+pub(super) struct RepairWriter<'a> {
     ctx: &'a TaskContext,
     table: TablePlan,
     scope: RowScope,
@@ -57,7 +57,7 @@ pub struct RepairWriter<'a> {
 }
 
 impl<'a> RepairWriter<'a> {
-    pub fn new(range: &RangeReader<'a>, lane: u32) -> RepairWriter<'a> {
+    pub(super) fn new(range: &RangeReader<'a>, lane: u32) -> RepairWriter<'a> {
         let (ctx, hasher) = (range.ctx, range.hasher());
         let mut table = range.table.clone();
         // Reverse replication writes to the original table.
@@ -86,7 +86,7 @@ impl<'a> RepairWriter<'a> {
 
     /// Tolerates what the repairs of other parts do to this one, if they read the source at other
     /// times: a row may be gone, and its key or unique values taken. The table must have a key.
-    pub fn for_changing_source(mut self, displaces: bool, keeps_rows: bool) -> Self {
+    pub(crate) fn for_changing_source(mut self, displaces: bool, keeps_rows: bool) -> Self {
         // In a shared table, the holder of a unique value may be outside the job's scope.
         self.displaces = displaces && !keeps_rows && self.scope.is_all();
         self.keeps_rows = keeps_rows;
@@ -95,12 +95,12 @@ impl<'a> RepairWriter<'a> {
     }
 
     /// Returns whether rows may be updated in place, which relies on undoing rejected updates.
-    pub fn can_update(&self) -> bool {
+    pub(crate) fn can_update(&self) -> bool {
         !self.table.target.non_transactional
     }
 
     /// Stops the earlier owners of the lane from writing.
-    pub async fn fence(&mut self) -> Result<()> {
+    pub(super) async fn fence(&mut self) -> Result<()> {
         self.applier = Some(Box::pin(self.take_applier()).await?);
         Ok(())
     }
@@ -137,7 +137,7 @@ impl<'a> RepairWriter<'a> {
         Ok(applier)
     }
 
-    pub async fn write_all(
+    pub(super) async fn write_all(
         &mut self,
         operation: RepairOperation,
         rows: &mut RowFile,
@@ -151,7 +151,11 @@ impl<'a> RepairWriter<'a> {
     }
 
     /// Writes one batch. An error rolls back the open transaction, and leaves the writer usable.
-    pub async fn write(&mut self, operation: RepairOperation, batch: RowBatch) -> Result<()> {
+    pub(super) async fn write(
+        &mut self,
+        operation: RepairOperation,
+        batch: RowBatch,
+    ) -> Result<()> {
         self.written.0 += batch.rows() as u64;
         self.written.1 += batch.bytes() as u64;
         // The applier knows only this table.
@@ -217,7 +221,7 @@ impl<'a> RepairWriter<'a> {
     /// Commits the deletions of a resync, whose other parts may need the unique values even if this
     /// part's inserts are rejected. Without a replay, a rejected part must keep its rows, unless they
     /// may have moved to another shard.
-    pub async fn release_unique_values(&mut self) -> Result<()> {
+    pub(crate) async fn release_unique_values(&mut self) -> Result<()> {
         if self.strict && !self.ctx.plan()?.merges_shard(&self.ctx.job.spec) {
             Ok(())
         } else {
@@ -226,7 +230,7 @@ impl<'a> RepairWriter<'a> {
     }
 
     /// Commits, and then waits as throttling requires, while no row is locked.
-    pub async fn commit(&mut self) -> Result<()> {
+    pub(super) async fn commit(&mut self) -> Result<()> {
         let size = std::mem::take(&mut self.written);
         let Some(mut applier) = self.applier.take_if(|_| size.0 > 0) else {
             return Ok(());

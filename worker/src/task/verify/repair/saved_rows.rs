@@ -29,7 +29,7 @@ use crate::task::verify::hash_spool::HashSpool;
 use crate::task::verify::range_hashing::RangeReader;
 
 /// Returns the stored columns of the range's target table that the job does not write.
-pub async fn target_only_columns(range: &RangeReader<'_>) -> Result<Vec<Column>> {
+pub(crate) async fn target_only_columns(range: &RangeReader<'_>) -> Result<Vec<Column>> {
     let ctx = range.ctx;
     let read = || Box::pin(read_target_only_columns(ctx));
     let tables = ctx.job.target_only_columns.get_or_try_init(read).await?;
@@ -49,13 +49,13 @@ async fn read_target_only_columns(ctx: &TaskContext) -> Result<TargetOnlyColumns
     Ok(tables.collect())
 }
 
-pub fn is_required(ctx: &TaskContext, counts: &DifferenceCounts) -> bool {
+pub(crate) fn is_required(ctx: &TaskContext, counts: &DifferenceCounts) -> bool {
     counts.extra + counts.different > 0 && !ctx.job.spec.overrides.no_save_rows
 }
 
 /// Fails if rows will have to be saved in an unusable directory. The first pass calls it, so that the
 /// job stops before any part is written.
-pub fn ensure_possible(range: &RangeReader<'_>, counts: &DifferenceCounts) -> Result<()> {
+pub(crate) fn ensure_possible(range: &RangeReader<'_>, counts: &DifferenceCounts) -> Result<()> {
     if !is_required(range.ctx, counts) {
         return Ok(());
     }
@@ -117,7 +117,7 @@ pub(super) async fn save_at_failback(
 }
 
 /// Returns a plan for reading target rows that end with the `target_only` columns.
-pub fn with_columns(table: &TablePlan, target_only: &[Column]) -> TablePlan {
+pub(crate) fn with_columns(table: &TablePlan, target_only: &[Column]) -> TablePlan {
     let (mut wide, mut rows) = (table.clone(), table.rows().clone());
     rows.columns.extend_from_slice(target_only);
     wide.target.columns.extend_from_slice(target_only);
@@ -126,13 +126,13 @@ pub fn with_columns(table: &TablePlan, target_only: &[Column]) -> TablePlan {
 }
 
 /// Saves rows for one job. Its methods take the plans of [`with_columns`].
-pub struct RowSaver {
+pub(crate) struct RowSaver {
     shared: Arc<WorkerServices>,
     job: Arc<LoadedJob>,
 }
 
 impl RowSaver {
-    pub fn new(ctx: &TaskContext) -> RowSaver {
+    pub(crate) fn new(ctx: &TaskContext) -> RowSaver {
         RowSaver {
             shared: Arc::clone(&ctx.shared),
             job: Arc::clone(&ctx.job),
@@ -140,7 +140,7 @@ impl RowSaver {
     }
 
     /// Durably saves rows that the replay deletes until a later change restores them.
-    pub async fn save_displaced(&self, table: &TablePlan, rows: &RowBatch) -> Result<()> {
+    pub(crate) async fn save_displaced(&self, table: &TablePlan, rows: &RowBatch) -> Result<()> {
         let failed = |error: io::Error| self.error(table, &error);
         let creating = self.shared.saved_rows.create_file(SavedRowKind::Planned);
         let mut file = creating.await.map_err(failed)?;
@@ -205,7 +205,7 @@ impl RowSaver {
 }
 
 /// Adds the note to the outcome of a rewrite if the job has saved rows, also in an earlier attempt.
-pub fn with_note(ctx: &TaskContext, outcome: Result<()>) -> Result<Option<String>> {
+pub(crate) fn with_note(ctx: &TaskContext, outcome: Result<()>) -> Result<Option<String>> {
     let note = ctx
         .shared
         .saved_rows

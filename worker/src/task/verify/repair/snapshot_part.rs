@@ -23,7 +23,7 @@ use crate::task::verify::range_hashing::{RangeReader, TargetHashing};
 const FIRST_LANE: u32 = 2;
 
 /// `spec` is described at `Job::rewritten_range`.
-pub async fn run(
+pub(super) async fn run(
     ctx: &TaskContext,
     head: u32,
     spec: Option<Box<TableRange>>,

@@ -15,7 +15,7 @@ use crate::task::verify::mismatch_list::MismatchList;
 use crate::task::verify::range_hashing::RangeReader;
 
 /// Some rows of one side.
-pub struct StagedRows {
+pub(super) struct StagedRows {
     pub file: RowFile,
     /// The key hash, offset and length of each row, sorted.
     pub index: HashSpool,
@@ -24,7 +24,7 @@ pub struct StagedRows {
 }
 
 /// Rows whose cells are each preceded by their length.
-pub struct RowFile {
+pub(super) struct RowFile {
     file: SpooledTempFile,
     columns: usize,
 }
@@ -32,7 +32,7 @@ pub struct RowFile {
 impl StagedRows {
     /// Stages the target's and the source's rows of `mismatches`. Both reads finish before any
     /// write, because an SQLite reader would block the commit.
-    pub async fn read_both(
+    pub(crate) async fn read_both(
         range: &RangeReader<'_>,
         mismatches: &MismatchList,
     ) -> Result<(StagedRows, StagedRows)> {
@@ -43,7 +43,7 @@ impl StagedRows {
     }
 
     /// Stages one side's rows of `mismatches`, and reads nothing if that side has none.
-    pub async fn read_differing(
+    pub(crate) async fn read_differing(
         range: &RangeReader<'_>,
         side: MonitoredSide,
         mismatches: &MismatchList,
@@ -63,7 +63,7 @@ impl StagedRows {
     }
 
     /// Returns the locations of all rows, in the order in which they were read.
-    pub async fn locations(&self) -> Result<HashSpool> {
+    pub(crate) async fn locations(&self) -> Result<HashSpool> {
         let (mut locations, mut index) = (HashSpool::default(), self.index.cursor());
         while let Some([_, offset, length]) = index.next().await? {
             locations.push([offset, length, length]);
@@ -72,7 +72,7 @@ impl StagedRows {
     }
 
     /// Stages the rows of one side that pass `filter`; none without a filter.
-    pub async fn read(
+    pub(super) async fn read(
         range: &RangeReader<'_>,
         side: MonitoredSide,
         filter: Option<impl FnMut(RowHashes) -> bool>,
@@ -114,7 +114,7 @@ impl StagedRows {
 
 impl RowFile {
     /// Reads the rows at `locations`, each of which starts with an offset and a length.
-    pub fn read(&mut self, locations: &[Record]) -> Result<RowBatch> {
+    pub(super) fn read(&mut self, locations: &[Record]) -> Result<RowBatch> {
         let mut batch = RowBatch::new(self.columns);
         for [offset, length, _] in locations {
             self.append_to(&mut batch, *offset, *length)?;
@@ -135,7 +135,7 @@ impl RowFile {
 }
 
 /// Returns the locations of the next batch of rows, or `None` at the end.
-pub async fn next_batch(locations: &mut SpoolCursor<'_>) -> Result<Option<Vec<Record>>> {
+pub(crate) async fn next_batch(locations: &mut SpoolCursor<'_>) -> Result<Option<Vec<Record>>> {
     let (mut batch, mut bytes) = (Vec::new(), 0);
     while bytes < BATCH_BYTES
         && let Some(location @ [_, length, _]) = locations.next().await?

@@ -13,7 +13,7 @@ use crate::task::verify::hash_spool::{HashSpool, Record, temporary_file_error};
 const CACHED_RECORDS_MAX: usize = if cfg!(test) { 4 } else { 1 << 18 };
 
 /// The sorted hashes of the target's rows, each of which can be matched once.
-pub struct UnmatchedRows {
+pub(super) struct UnmatchedRows {
     sorted: HashSpool,
     /// The last of every `stride` records, which are those that a binary search visits first.
     cached: Vec<Record>,
@@ -24,7 +24,7 @@ pub struct UnmatchedRows {
 }
 
 impl UnmatchedRows {
-    pub async fn new(hashes: HashSpool) -> Result<UnmatchedRows> {
+    pub(super) async fn new(hashes: HashSpool) -> Result<UnmatchedRows> {
         let sorted = hashes.into_sorted(|_| true).await?;
         let stride = sorted
             .len()
@@ -55,7 +55,7 @@ impl UnmatchedRows {
 
     /// Matches one row with these hashes, and returns whether it did. After a read error it does
     /// not, which only stages the row needlessly.
-    pub fn take(&mut self, record: Record) -> bool {
+    pub(super) fn take(&mut self, record: Record) -> bool {
         let Ok(Some(at)) = self.find(record) else {
             return false;
         };
@@ -92,7 +92,7 @@ impl UnmatchedRows {
     }
 
     /// Returns the sorted hashes of the rows that were not matched.
-    pub async fn remaining(&self) -> Result<HashSpool> {
+    pub(super) async fn remaining(&self) -> Result<HashSpool> {
         let (mut remaining, mut at, mut cursor) = (HashSpool::default(), 0, self.sorted.cursor());
         while let Some(record) = cursor.next().await? {
             if self.is_unmatched(at) {

@@ -36,7 +36,7 @@ pub struct SelectedBackup {
 }
 
 /// Returns the backup that the URL names, or else the latest one that has the `selection` tables.
-pub async fn select_for_restore(
+pub(crate) async fn select_for_restore(
     archive: &StoreFolder,
     selection: &BackupSelection,
 ) -> Result<SelectedBackup> {

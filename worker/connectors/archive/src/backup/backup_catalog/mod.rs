@@ -178,7 +178,7 @@ pub async fn require_manifest(archive: &StoreFolder, name: &str) -> Result<Manif
 }
 
 /// Reads the manifest of the table copy in `folder`, which an incremental backup depends on.
-pub async fn require_table_copy(folder: &StoreFolder) -> Result<Manifest> {
+pub(crate) async fn require_table_copy(folder: &StoreFolder) -> Result<Manifest> {
     find_manifest(folder).await?.ok_or_else(|| {
         let what = format!("the table copy {} is missing", folder.url());
         Error::permanent(Code::ArchiveDamaged, what)
@@ -220,7 +220,7 @@ pub fn latest_backup<'a>(
 
 /// Returns the source database name from the newest readable manifest, or `None` if it records
 /// none.
-pub async fn source_database(archive: &StoreFolder) -> Result<Option<String>> {
+pub(crate) async fn source_database(archive: &StoreFolder) -> Result<Option<String>> {
     let mut names = archive.folders().await?;
     names.retain(|name| is_backup_name(name));
     for name in names.into_iter().rev() {
@@ -255,7 +255,7 @@ async fn load_manifest(
 
 /// Returns the folder of backup `name`. `archive` may be the archive root or the folder of any
 /// backup in it.
-pub fn backup_folder(archive: &StoreFolder, name: &str) -> StoreFolder {
+pub(crate) fn backup_folder(archive: &StoreFolder, name: &str) -> StoreFolder {
     match archive.name() {
         Some(own) if own == name => archive.clone(),
         Some(own) if is_backup_name(own) => archive.beside(name),
@@ -346,7 +346,7 @@ pub async fn list_orphan_files(
 }
 
 /// Filters a listing of a backup's folder to the data and change files that `manifest` omits.
-pub fn filter_orphan_files(
+pub(crate) fn filter_orphan_files(
     mut entries: Vec<ListedObject>,
     manifest: &Manifest,
 ) -> Vec<ListedObject> {

@@ -24,7 +24,7 @@ use crate::store::schema_file::{ArchivedTable, BackupSchema};
 use crate::store::schema_timeline::{EarlierDefinition, SchemaTimeline};
 
 /// Returns the schema at the end of a backup.
-pub fn at_end(mut schema: BackupSchema, manifest: &Manifest) -> (BackupSchema, SchemaGaps) {
+pub(crate) fn at_end(mut schema: BackupSchema, manifest: &Manifest) -> (BackupSchema, SchemaGaps) {
     let changes = &manifest.table_changes;
     schema
         .tables
@@ -61,7 +61,7 @@ struct RecoveryPoint<'a> {
 
 /// Returns the schema after the first `passed` schema changes of an incremental backup. `is_dated` is
 /// false if an older Sterna version wrote either backup; an unknown definition is then only noted.
-pub fn within(
+pub(super) fn within(
     (parent, parent_manifest): (BackupSchema, &Manifest),
     (mut schema, manifest, timeline): (BackupSchema, &Manifest, &SchemaTimeline),
     (passed, later_layouts): (usize, BTreeSet<String>),

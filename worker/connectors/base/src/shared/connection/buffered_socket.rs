@@ -82,7 +82,7 @@ impl BufferedSocket {
         Ok(BufferedSocket::from_unix(UnixStream::connect(path).await?))
     }
 
-    pub fn from_unix(socket: UnixStream) -> BufferedSocket {
+    pub(crate) fn from_unix(socket: UnixStream) -> BufferedSocket {
         BufferedSocket::from_socket(Either::Left(Either::Right(socket)))
     }
 

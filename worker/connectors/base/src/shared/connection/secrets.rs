@@ -122,7 +122,7 @@ pub struct Password {
 
 impl Password {
     /// Returns the password for one host of a list, which `url` names.
-    pub fn for_host(&self, url: &str) -> Password {
+    pub(crate) fn for_host(&self, url: &str) -> Password {
         Password {
             host_url: Some(url.to_owned()),
             ..self.clone()

@@ -26,7 +26,7 @@ pub(super) struct Monitor {
 }
 
 impl Monitor {
-    pub fn for_endpoint(key: String) -> Arc<Monitor> {
+    pub(super) fn for_endpoint(key: String) -> Arc<Monitor> {
         let mut monitors = lock(&MONITORS);
         if let Some(running) = monitors.get(&key).and_then(Weak::upgrade) {
             return running;
@@ -41,7 +41,7 @@ impl Monitor {
         monitor
     }
 
-    pub fn add(&self, session: &Arc<WatchedSession>) {
+    pub(super) fn add(&self, session: &Arc<WatchedSession>) {
         let mut sessions = lock(&self.sessions);
         sessions.retain(|session| session.strong_count() > 0);
         sessions.push(Arc::downgrade(session));

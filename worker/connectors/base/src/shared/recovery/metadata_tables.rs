@@ -133,7 +133,7 @@ impl MetadataTables {
     }
 
     /// Returns the owner recorded in the fence row of a work unit, such as `p7` or `t3`.
-    pub async fn fence_owner<S: RecoverySession>(
+    pub(crate) async fn fence_owner<S: RecoverySession>(
         &self,
         server: &mut S,
         job: &JobUid,
@@ -148,7 +148,7 @@ impl MetadataTables {
     }
 
     /// Returns the epochs and sessions in the fence rows of the job's tasks.
-    pub async fn task_owners<S: RecoverySession>(
+    pub(crate) async fn task_owners<S: RecoverySession>(
         &self,
         server: &mut S,
         job: &JobUid,
@@ -285,7 +285,7 @@ impl MetadataTables {
 
     /// Runs the last statements of a partition's transaction: updates the fence row, which must
     /// still have this epoch, and inserts the ledger row.
-    pub async fn record_partition<S: RecoverySession>(
+    pub(crate) async fn record_partition<S: RecoverySession>(
         &self,
         server: &mut S,
         txn: &TxnId,

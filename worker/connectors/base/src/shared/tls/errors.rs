@@ -24,7 +24,7 @@ pub fn not_offered_error() -> io::Error {
 }
 
 /// Classifies the error of a handshake with `host`. Network errors are returned unchanged, and are retried.
-pub fn classify_handshake_error(error: io::Error, host: &str) -> io::Error {
+pub(crate) fn classify_handshake_error(error: io::Error, host: &str) -> io::Error {
     match error.get_ref().and_then(|inner| inner.downcast_ref()) {
         None | Some(TlsError::AlertReceived(Alert::InternalError)) => error,
         Some(TlsError::AlertReceived(alert)) if client_rejection(*alert).is_some() => error,

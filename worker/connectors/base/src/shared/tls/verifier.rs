@@ -25,7 +25,7 @@ const MAX_INTERMEDIATES: u32 = 6;
 
 /// The server certificate verifier of one connection.
 #[derive(Debug)]
-pub struct CertificateVerifier {
+pub(super) struct CertificateVerifier {
     pub verify: TlsVerification,
     pub store: RootCertStore,
     /// The certificates in `store` that were read from files.

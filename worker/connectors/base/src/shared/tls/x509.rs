@@ -28,7 +28,7 @@ const KEY_CERT_SIGN: u8 = 0x04;
 
 /// A parsed certificate. Names and algorithms remain DER-encoded.
 #[derive(Default)]
-pub struct Certificate<'a> {
+pub(super) struct Certificate<'a> {
     pub signed_data: &'a [u8],
     pub signature_algorithm: &'a [u8],
     pub signature: &'a [u8],
@@ -54,7 +54,7 @@ pub struct Certificate<'a> {
 
 impl<'a> Certificate<'a> {
     /// Parses a DER certificate. Returns `None` if it is malformed.
-    pub fn parse(der: &'a [u8]) -> Option<Certificate<'a>> {
+    pub(super) fn parse(der: &'a [u8]) -> Option<Certificate<'a>> {
         let [signed_data, algorithm, signature] = children(der)?[..] else {
             return None;
         };
@@ -131,7 +131,7 @@ impl<'a> Certificate<'a> {
     }
 
     /// The subject's first common name.
-    pub fn common_name(&self) -> Option<&'a [u8]> {
+    pub(crate) fn common_name(&self) -> Option<&'a [u8]> {
         let mut attributes = children(self.subject)?
             .into_iter()
             .filter_map(children)

@@ -11,7 +11,7 @@ use crate::ddl::sql_builder;
 
 /// Each clause is empty, or starts with a space.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub struct ColumnDefinition {
+pub(super) struct ColumnDefinition {
     /// The type with its character set, collation and generation expression.
     pub data_type: String,
     pub nullability: String,
@@ -26,7 +26,7 @@ pub struct ColumnDefinition {
 
 impl ColumnDefinition {
     /// Reads a column's definition. The table's nullability and CHECK constraints override its DDL.
-    pub fn new(table: &TableSchema, column: &Column) -> Self {
+    pub(super) fn new(table: &TableSchema, column: &Column) -> Self {
         let name = quote_ident(&column.name);
         let start = format!("  {name} {}", column.native_type);
         let line = definition_lines(table.native_ddl.as_deref().unwrap_or_default())
@@ -87,12 +87,12 @@ impl ColumnDefinition {
         definition
     }
 
-    pub fn has_check(&self, expression: &str) -> bool {
+    pub(crate) fn has_check(&self, expression: &str) -> bool {
         self.check == format!(" CHECK ({expression})")
     }
 
     /// States the column's collation, which a definition omits if it is the default of its table.
-    pub fn state_collation(&mut self, column: &Column) {
+    pub(crate) fn state_collation(&mut self, column: &Column) {
         let syntax = Engine::Mysql.syntax();
         let end = syntax
             .find(&self.data_type, " GENERATED ")
@@ -105,7 +105,7 @@ impl ColumnDefinition {
         }
     }
 
-    pub fn sql(&self, name: &str) -> String {
+    pub(super) fn sql(&self, name: &str) -> String {
         let is_invalid = self.nullability == " NOT NULL" && self.default == " DEFAULT NULL";
         let default = if is_invalid { "" } else { &self.default };
         let Self {
@@ -126,7 +126,7 @@ impl ColumnDefinition {
 }
 
 /// Returns whether MySQL accepts only an expression as the column's default.
-pub fn is_large_object(column: &Column) -> bool {
+pub(crate) fn is_large_object(column: &Column) -> bool {
     let name = column.native_type.to_ascii_lowercase();
     match type_class(&name) {
         TypeClass::Text => name.contains("text"),
@@ -136,7 +136,7 @@ pub fn is_large_object(column: &Column) -> bool {
 }
 
 /// Formats a cell as a column default. Returns `None` for the invalid value of an `ENUM`.
-pub fn default_literal(column: &Column, form: CellForm, cell: &[u8]) -> Option<String> {
+pub(crate) fn default_literal(column: &Column, form: CellForm, cell: &[u8]) -> Option<String> {
     let number = std::str::from_utf8(cell)
         .ok()
         .and_then(|text| text.parse::<u64>().ok());

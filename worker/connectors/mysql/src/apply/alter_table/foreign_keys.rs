@@ -12,7 +12,7 @@ use crate::connection::quote::{quote_ident, table_name};
 use crate::ddl::sql_builder::{foreign_key_sql, named_foreign_keys};
 
 #[derive(Default)]
-pub struct KeyStatements {
+pub(super) struct KeyStatements {
     pub drops: Vec<String>,
     /// The statements that restore the suspended keys, before any table is renamed.
     pub restores: Vec<String>,
@@ -22,7 +22,7 @@ pub struct KeyStatements {
 
 impl KeyStatements {
     /// Adds the statements for the keys of one table. `job_tables` has the current names of all tables.
-    pub fn add_table(
+    pub(crate) fn add_table(
         &mut self,
         database: &str,
         (planned, existing): (&TableSchema, &TableSchema),

@@ -51,7 +51,7 @@ struct Script<'a> {
 
 /// Returns the statements of an alteration, and runs them unless `is_preview`. `plans` lists all
 /// tables of the job.
-pub async fn alter_tables(
+pub(crate) async fn alter_tables(
     ddl: &mut MysqlDdlSession,
     database: &str,
     (alteration, plans): (&SchemaAlteration, &[TablePlan]),
@@ -267,7 +267,7 @@ async fn existing_names(
 }
 
 /// Implements `TargetConnector::parent_tables`.
-pub async fn parent_tables(
+pub(crate) async fn parent_tables(
     session: &mut MysqlSession,
     database: &str,
     names: &[TableRef],
@@ -352,7 +352,7 @@ async fn read_tables(
 }
 
 /// Creates a new table with its indexes and foreign keys.
-pub async fn create_table(
+pub(crate) async fn create_table(
     ddl: &mut MysqlDdlSession,
     database: &str,
     plan: &TablePlan,

@@ -21,7 +21,7 @@ use crate::connection::session::MysqlServerInfo;
 use crate::ddl::sql_builder::{index_sql, named_foreign_keys};
 
 /// The clauses that one table of an alteration still needs.
-pub struct TableClauses<'a> {
+pub(super) struct TableClauses<'a> {
     pub change: &'a TableAlteration,
     pub existing: &'a TableSchema,
     pub pending: PendingColumns<'a>,
@@ -34,7 +34,7 @@ pub struct TableClauses<'a> {
 }
 
 impl<'a> TableClauses<'a> {
-    pub fn new(
+    pub(super) fn new(
         change: &'a TableAlteration,
         existing: &'a TableSchema,
         server: &'a MysqlServerInfo,
@@ -459,6 +459,6 @@ impl<'a> TableClauses<'a> {
 }
 
 /// Returns whether the server may have created `index` for a foreign key on `columns`.
-pub fn is_key_index(index: &Index, columns: &[String]) -> bool {
+pub(crate) fn is_key_index(index: &Index, columns: &[String]) -> bool {
     !index.unique && index.columns.iter().map(|it| &it.name).eq(columns)
 }

@@ -13,7 +13,7 @@ fn is_collation(option: &str) -> bool {
 }
 
 /// Returns the options that state a table's default character set and collation.
-pub fn default_collation(table: &TableSchema) -> Vec<&str> {
+pub(crate) fn default_collation(table: &TableSchema) -> Vec<&str> {
     split_options(table)
         .0
         .into_iter()
@@ -21,7 +21,7 @@ pub fn default_collation(table: &TableSchema) -> Vec<&str> {
         .collect()
 }
 
-pub fn option_clauses(change: &TableAlteration) -> Result<Vec<String>> {
+pub(crate) fn option_clauses(change: &TableAlteration) -> Result<Vec<String>> {
     let (before, after) = (&change.before.target, &change.after.target);
     let mut clauses = Vec::new();
     if change.has(&TableChange::Comment(None)) {
@@ -82,7 +82,10 @@ fn is_same(left: &str, right: &str) -> bool {
 
 /// Returns the clauses that change a table's partitions, each for a statement of its own. Only the
 /// dropped table partitions lose their rows.
-pub fn partition_clauses(change: &TableAlteration, existing: &TableSchema) -> Result<Vec<String>> {
+pub(crate) fn partition_clauses(
+    change: &TableAlteration,
+    existing: &TableSchema,
+) -> Result<Vec<String>> {
     let (method, mut current) = split_partitions(existing);
     let planned = split_partitions(&change.after.target).1;
     let former = split_partitions(&change.before.target).1;

@@ -15,7 +15,7 @@ fn decompression_error(what: &str) -> Error {
 
 /// Decompresses the payload of an event of type `kind` and returns the equivalent uncompressed
 /// event type and payload. The bytes before the compressed part are unchanged.
-pub fn decompress_event(kind: u8, data: &[u8]) -> Result<(u8, Vec<u8>)> {
+pub(crate) fn decompress_event(kind: u8, data: &[u8]) -> Result<(u8, Vec<u8>)> {
     let (plain_kind, before) = match kind {
         165 => (2, statement_offset(data)),
         166 => (23, row_data_offset(data, 1)),
@@ -77,7 +77,7 @@ fn decompress_payload(data: &[u8], plain: &mut Vec<u8>) -> Result<()> {
 /// Decompresses the value of a `COMPRESSED` column into `plain`. A non-empty value consists of a
 /// header byte (method, zlib wrapper flag and size of the length field), the big-endian length, and
 /// the data. Method 0 means uncompressed.
-pub fn decompress_value(data: &[u8], plain: &mut Vec<u8>) -> Result<()> {
+pub(crate) fn decompress_value(data: &[u8], plain: &mut Vec<u8>) -> Result<()> {
     let Some((head, rest)) = data.split_first() else {
         return Ok(());
     };

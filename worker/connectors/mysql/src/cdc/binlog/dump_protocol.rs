@@ -22,7 +22,7 @@ use crate::connection::packet_framing::{
 use crate::error::MysqlError;
 
 /// A binlog dump connection that decompresses transactions incrementally.
-pub struct BinlogDump {
+pub(super) struct BinlogDump {
     client: TextProtocolClient,
     /// The bytes received so far of an event that spans several packets.
     partial_event: Vec<u8>,
@@ -33,7 +33,7 @@ pub struct BinlogDump {
 
 impl BinlogDump {
     /// Registers as a replica with server ID `replica` and requests the binlog from `offset` in `file`.
-    pub async fn open(
+    pub(super) async fn open(
         mut client: TextProtocolClient,
         replica: u32,
         file: &str,
@@ -62,7 +62,7 @@ impl BinlogDump {
 
     /// Returns the next event, or `None` if the server has ended the stream. This method is cancel
     /// safe.
-    pub async fn next(&mut self) -> mysql_async::Result<Option<Event>> {
+    pub(super) async fn next(&mut self) -> mysql_async::Result<Option<Event>> {
         if let Some(packed) = &mut self.compressed
             && let Some(event) = self.reader.read_decompressed(packed)?
         {

@@ -10,17 +10,17 @@ use super::gtid_set::Gtid;
 const MYSQL_GTID: u8 = 33;
 const MYSQL_ANONYMOUS_GTID: u8 = 34;
 const MYSQL_TAGGED_GTID: u8 = 42;
-pub const MARIADB_GTID: u8 = 162;
+pub(crate) const MARIADB_GTID: u8 = 162;
 
 /// The contents of a GTID event that both engines share.
-pub struct TransactionStart {
+pub(crate) struct TransactionStart {
     /// `None` for an anonymous transaction of MySQL.
     pub gtid: Option<Gtid>,
     /// The commit time in Unix milliseconds, which only MySQL logs.
     pub at_ms: Option<u64>,
 }
 
-pub fn is_gtid_event(event_type: u8) -> bool {
+pub(crate) fn is_gtid_event(event_type: u8) -> bool {
     matches!(
         event_type,
         MYSQL_GTID | MYSQL_ANONYMOUS_GTID | MYSQL_TAGGED_GTID | MARIADB_GTID
@@ -28,7 +28,7 @@ pub fn is_gtid_event(event_type: u8) -> bool {
 }
 
 /// Parses an event for which [`is_gtid_event`] is true.
-pub fn parse_gtid_event(event: &Event) -> Result<TransactionStart> {
+pub(crate) fn parse_gtid_event(event: &Event) -> Result<TransactionStart> {
     let parsed = match event.header().event_type_raw() {
         MARIADB_GTID => parse_mariadb(event.data(), event.header().server_id()),
         MYSQL_TAGGED_GTID => parse_tagged(event),

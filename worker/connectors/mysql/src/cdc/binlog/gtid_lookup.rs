@@ -16,12 +16,12 @@ use crate::connection::quote::{quote_string, text_literal};
 use crate::connection::session::{MysqlHost, MysqlSession, SessionUse, SqlSession};
 
 /// Returns the generation of the positions that the job takes on `host`.
-pub fn generation(host: &MysqlHost) -> u32 {
+pub(crate) fn generation(host: &MysqlHost) -> u32 {
     host.instance.as_ref().map_or(0, InstancePin::generation)
 }
 
 /// Returns whether every new transaction gets a GTID.
-pub async fn has_gtids(session: &mut dyn SqlSession) -> Result<bool> {
+pub(crate) async fn has_gtids(session: &mut dyn SqlSession) -> Result<bool> {
     if session.info().mariadb {
         return Ok(true);
     }
@@ -30,20 +30,20 @@ pub async fn has_gtids(session: &mut dyn SqlSession) -> Result<bool> {
 }
 
 /// Parses a GTID set that the server has printed.
-pub fn parse_server_gtids(text: &str) -> Result<GtidSet> {
+pub(crate) fn parse_server_gtids(text: &str) -> Result<GtidSet> {
     GtidSet::parse_printed(text).ok_or_else(|| {
         let what = format!("cannot parse the server's GTID set {text:?}");
         Error::permanent(Code::SourceFailed, what)
     })
 }
 
-pub async fn gtid_variable(session: &mut dyn SqlSession, name: &str) -> Result<GtidSet> {
+pub(crate) async fn gtid_variable(session: &mut dyn SqlSession, name: &str) -> Result<GtidSet> {
     let sql = format!("SELECT @@GLOBAL.{name}");
     parse_server_gtids(&session.query_value(&sql).await?.unwrap_or_default())
 }
 
 /// Returns the transactions that the server has committed, or `None` if it does not use GTIDs.
-pub async fn committed_gtids(session: &mut dyn SqlSession) -> Result<Option<GtidSet>> {
+pub(crate) async fn committed_gtids(session: &mut dyn SqlSession) -> Result<Option<GtidSet>> {
     let sql = if session.info().mariadb {
         "SELECT @@GLOBAL.gtid_binlog_pos"
     } else {
@@ -58,7 +58,7 @@ pub async fn committed_gtids(session: &mut dyn SqlSession) -> Result<Option<Gtid
 ///
 /// A transaction owns its GTID from before it is logged until it has committed, when the GTID moves
 /// atomically to `gtid_executed`.
-pub async fn end_if_idle_since(
+pub(crate) async fn end_if_idle_since(
     session: &mut dyn SqlSession,
     before: BinlogStatus,
 ) -> Result<Option<BinlogPosition>> {
@@ -75,7 +75,7 @@ pub async fn end_if_idle_since(
 
 /// Returns exactly the GTIDs before `point`, or `None` if the server does not use GTIDs. This may
 /// read the binlog file up to `point`.
-pub async fn gtids_before(
+pub(crate) async fn gtids_before(
     host: &MysqlHost,
     session: &mut MysqlSession,
     point: &BinlogCoordinates,
@@ -100,7 +100,7 @@ pub async fn gtids_before(
 }
 
 /// Returns MariaDB's GTID position at `point`, or `None` if no event starts or ends there.
-pub async fn mariadb_gtids_before(
+pub(crate) async fn mariadb_gtids_before(
     session: &mut dyn SqlSession,
     point: &BinlogCoordinates,
 ) -> Result<Option<GtidSet>> {
@@ -169,7 +169,7 @@ async fn scan_gtids(
 }
 
 /// Returns the GTIDs that cannot be read from `file` or a later file, if its header lists them.
-pub async fn gtids_before_file(
+pub(crate) async fn gtids_before_file(
     session: &mut dyn SqlSession,
     file: &str,
 ) -> Result<Option<GtidSet>> {
@@ -193,7 +193,7 @@ pub async fn gtids_before_file(
 
 /// Returns the GTIDs before `position`, or fails if they do not suffice to find it on another
 /// server.
-pub fn require_gtids(position: &BinlogPosition) -> Result<&GtidSet> {
+pub(crate) fn require_gtids(position: &BinlogPosition) -> Result<&GtidSet> {
     let why = match &position.executed {
         None => "has no GTID set, because the previous server did not have gtid_mode = ON",
         Some(_) if position.from.is_some() && position.prepared.is_empty() => {
@@ -209,7 +209,7 @@ pub fn require_gtids(position: &BinlogPosition) -> Result<&GtidSet> {
 ///
 /// Fails with `SourceOther` if the server lacks some of these transactions, and with `LogLost` if
 /// its binlog lacks later ones.
-pub async fn locate(
+pub(crate) async fn locate(
     host: &MysqlHost,
     session: &mut MysqlSession,
     position: &BinlogPosition,
@@ -250,7 +250,7 @@ pub async fn locate(
 
 /// Returns the transactions of `needed` that the server has not committed. Fails if the server does
 /// not use GTIDs.
-pub async fn missing_gtids(session: &mut MysqlSession, needed: &GtidSet) -> Result<GtidSet> {
+pub(crate) async fn missing_gtids(session: &mut MysqlSession, needed: &GtidSet) -> Result<GtidSet> {
     let what = "the server does not have gtid_mode = ON";
     let committed = committed_gtids(session).await?;
     let committed = committed.ok_or_else(|| Error::permanent(Code::SourceOther, what))?;
@@ -259,7 +259,7 @@ pub async fn missing_gtids(session: &mut MysqlSession, needed: &GtidSet) -> Resu
 
 /// Passes `gtid` in `expected` as [`GtidSet::pass`] does, and fails if the binlog has a different
 /// history.
-pub fn pass_transaction(expected: &mut GtidSet, gtid: Option<&Gtid>) -> Result<bool> {
+pub(crate) fn pass_transaction(expected: &mut GtidSet, gtid: Option<&Gtid>) -> Result<bool> {
     let what = match gtid {
         _ if expected.is_empty() => return Ok(false),
         None => format!("the server logged a transaction without a GTID before {expected}"),

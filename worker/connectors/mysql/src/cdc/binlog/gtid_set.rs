@@ -32,7 +32,7 @@ impl Gtid {
     }
 
     /// Returns the GTID with another number in the same sequence.
-    pub fn with_number(mut self, other: u64) -> Gtid {
+    pub(crate) fn with_number(mut self, other: u64) -> Gtid {
         let (Gtid::Mariadb(_, _, number) | Gtid::Mysql(_, number)) = &mut self;
         *number = other;
         self
@@ -75,7 +75,7 @@ impl GtidSet {
     }
 
     /// Parses a set as servers and dump tools print it, possibly with line breaks and quotes.
-    pub fn parse_printed(text: &str) -> Option<GtidSet> {
+    pub(crate) fn parse_printed(text: &str) -> Option<GtidSet> {
         let mut text = text.replace("\\n", "");
         text.retain(|c| !c.is_whitespace() && c != '\'' && c != '"');
         GtidSet::parse(&text)
@@ -103,7 +103,7 @@ impl GtidSet {
     }
 
     /// Returns the highest number in the sequence of `gtid`, or 0 if the set has none.
-    pub fn latest_number(&self, gtid: &Gtid) -> u64 {
+    pub(crate) fn latest_number(&self, gtid: &Gtid) -> u64 {
         let last = match (self, gtid) {
             (GtidSet::Mariadb(domains), Gtid::Mariadb(domain, ..)) => {
                 domains.get(domain).map(|last| last.1)
@@ -208,14 +208,14 @@ impl GtidSet {
     }
 
     /// Records a MariaDB GTID as the latest of its domain.
-    pub fn add_mariadb(&mut self, domain: u32, server: u32, number: u64) {
+    pub(crate) fn add_mariadb(&mut self, domain: u32, server: u32, number: u64) {
         if let GtidSet::Mariadb(domains) = self {
             domains.insert(domain, (server, number));
         }
     }
 
     /// Adds a MySQL GTID to the set.
-    pub fn add_mysql(&mut self, source: &str, number: u64) {
+    pub(crate) fn add_mysql(&mut self, source: &str, number: u64) {
         let GtidSet::Mysql(sets) = self else { return };
         match sets.get_mut(source) {
             Some(intervals) => insert_into_intervals(intervals, number),

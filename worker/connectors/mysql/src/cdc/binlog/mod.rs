@@ -1,15 +1,15 @@
 //! Binlog access and formats: dump connections, positions, GTID sets, status and retention queries,
 //! and parsing of query and table map events. Sterna reads the binlog as a replica does.
 
-pub mod decompression;
+pub(crate) mod decompression;
 mod dump_protocol;
-pub mod event_receiver;
+pub(crate) mod event_receiver;
 pub(super) mod gtid_event;
 pub(crate) mod gtid_lookup;
-pub mod gtid_set;
+pub(crate) mod gtid_set;
 pub mod position;
 pub(crate) mod position_validation;
-pub mod query_event;
+pub(crate) mod query_event;
 pub(super) mod range_scan;
 pub(super) mod reset_detection;
 pub mod retention;

@@ -27,7 +27,7 @@ use super::gtid_set::{Gtid, GtidSet};
 /// The position of the generation in a [`LogOrder`]. Binlog file numbers are below 2^31.
 const GENERATION_SHIFT: u32 = 32;
 /// The offset of a binlog file's first event, which follows the magic number.
-pub const FIRST_EVENT_OFFSET: u64 = 4;
+pub(crate) const FIRST_EVENT_OFFSET: u64 = 4;
 const EMPTY_SET: &str = "none";
 
 /// A binlog file name and a byte offset in that file.
@@ -83,7 +83,7 @@ impl BinlogCoordinates {
     }
 
     /// Returns the sort key among all positions of a job, on the server of `generation`.
-    pub fn order_in(&self, generation: u32) -> LogOrder {
+    pub(crate) fn order_in(&self, generation: u32) -> LogOrder {
         let file = file_number(&self.file).unwrap_or(0);
         LogOrder(
             u64::from(generation) << GENERATION_SHIFT | file,
@@ -99,7 +99,7 @@ impl fmt::Display for BinlogCoordinates {
 }
 
 /// Returns the sort key of a position, given its full text or only `file:offset`.
-pub fn parse_position_order(text: &str) -> Option<LogOrder> {
+pub(crate) fn parse_position_order(text: &str) -> Option<LogOrder> {
     let mut words = text.split_whitespace();
     let point = words.next().and_then(BinlogCoordinates::parse)?;
     let generation = match words.next() {
@@ -110,12 +110,12 @@ pub fn parse_position_order(text: &str) -> Option<LogOrder> {
 }
 
 /// Returns the generation of the server that `order` belongs to.
-pub fn generation_of(order: LogOrder) -> u32 {
+pub(crate) fn generation_of(order: LogOrder) -> u32 {
     (order.0 >> GENERATION_SHIFT) as u32
 }
 
 /// Returns the sequence number of a binlog file, such as 3 for `bin.000003`.
-pub fn file_number(file: &str) -> Option<u64> {
+pub(crate) fn file_number(file: &str) -> Option<u64> {
     file.rsplit_once('.')?.1.parse().ok()
 }
 

@@ -11,7 +11,7 @@ use crate::connection::quote::text_literal;
 use crate::connection::session::{MysqlSession, SqlSession};
 
 /// Returns MariaDB's GTID position at the given binlog coordinates, or `None` if they are invalid.
-pub async fn gtids_at(
+pub(crate) async fn gtids_at(
     session: &mut dyn SqlSession,
     point: &BinlogCoordinates,
 ) -> Result<Option<GtidSet>> {
@@ -27,7 +27,7 @@ fn different_source_error(what: String) -> Error {
 }
 
 /// Fails unless the server has the `expected` identity. An empty identity matches every server.
-pub async fn require_same_server(session: &mut MysqlSession, expected: &str) -> Result<()> {
+pub(crate) async fn require_same_server(session: &mut MysqlSession, expected: &str) -> Result<()> {
     let identity = server_identity(session).await?;
     if expected.is_empty() || identity == expected {
         return Ok(());
@@ -46,7 +46,7 @@ fn truncated_binlog_error(file: &str, bytes: u64, point: &BinlogCoordinates) -> 
 
 /// Fails unless the server has the `expected` identity and its binlog still extends to the read
 /// position `point`.
-pub async fn require_binlog_reaches(
+pub(crate) async fn require_binlog_reaches(
     session: &mut MysqlSession,
     point: &BinlogCoordinates,
     expected: &str,
@@ -62,7 +62,7 @@ pub async fn require_binlog_reaches(
 
 /// Fails unless the server has the `expected` identity, retains the binlog after `position`, and has
 /// the same GTID history up to that position.
-pub async fn validate_position(
+pub(crate) async fn validate_position(
     session: &mut MysqlSession,
     position: &BinlogPosition,
     expected: &str,
@@ -120,7 +120,7 @@ pub async fn validate_position(
 }
 
 /// Parses a value of `--from` that has binlog coordinates, and validates it against the server's binlog.
-pub async fn resolve_user_position(
+pub(crate) async fn resolve_user_position(
     session: &mut MysqlSession,
     text: &str,
 ) -> Result<BinlogPosition> {

@@ -10,7 +10,7 @@ use crate::catalog::charset_conversion::Charset;
 
 /// An SQL statement from a binlog query event, with its session context.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct BinlogStatement {
+pub(crate) struct BinlogStatement {
     /// The session's default database. It may be empty or differ from the database of the affected
     /// table.
     pub schema: String,
@@ -54,12 +54,12 @@ pub(crate) struct SessionContext {
 }
 
 impl SessionContext {
-    pub fn is_strict(&self) -> bool {
+    pub(crate) fn is_strict(&self) -> bool {
         self.sql_mode & STRICT_MODES != 0
     }
 
     /// Returns `None` if the time zone is unknown or its offset may vary.
-    pub fn utc_offset_seconds(&self) -> Option<i64> {
+    pub(crate) fn utc_offset_seconds(&self) -> Option<i64> {
         if self.time_zone == "UTC" {
             return Some(0);
         }
@@ -72,7 +72,7 @@ impl SessionContext {
 impl BinlogStatement {
     /// Parses the payload of a query event, or returns `None` if it is malformed. `more` is the
     /// number of extra header bytes, which `LOAD DATA` events have.
-    pub fn read(data: &[u8], more: usize, mariadb: bool) -> Option<BinlogStatement> {
+    pub(crate) fn read(data: &[u8], more: usize, mariadb: bool) -> Option<BinlogStatement> {
         Some(Self::read_with_session(data, more, mariadb)?.0)
     }
 

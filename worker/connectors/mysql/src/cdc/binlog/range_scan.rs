@@ -14,7 +14,7 @@ const ROTATE: u8 = 4;
 const FORMAT: u8 = 15;
 const HEARTBEAT: u8 = 27;
 
-pub struct BinlogRangeScan {
+pub(crate) struct BinlogRangeScan {
     receiver: BinlogReceiver,
     cursor: BinlogCoordinates,
     end: BinlogCoordinates,
@@ -22,7 +22,7 @@ pub struct BinlogRangeScan {
 }
 
 impl BinlogRangeScan {
-    pub async fn open(
+    pub(crate) async fn open(
         host: &MysqlHost,
         session: MysqlSession,
         start: &BinlogCoordinates,
@@ -39,12 +39,12 @@ impl BinlogRangeScan {
     }
 
     /// Returns the coordinates just after the last returned event.
-    pub fn cursor(&self) -> &BinlogCoordinates {
+    pub(crate) fn cursor(&self) -> &BinlogCoordinates {
         &self.cursor
     }
 
     /// Returns the next event, or `None` at the end of the range or of the binlog.
-    pub async fn next(&mut self) -> Result<Option<Event>> {
+    pub(crate) async fn next(&mut self) -> Result<Option<Event>> {
         if self.cursor.order() >= self.end.order() {
             return Ok(None);
         }

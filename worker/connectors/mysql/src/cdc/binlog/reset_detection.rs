@@ -21,11 +21,11 @@ const SUFFIX: &str = "\tat ";
 
 /// The Unix times at which binlog files were created, by generation and file name.
 #[derive(Default)]
-pub struct FileCreationTimes(BTreeMap<(u32, String), u32>);
+pub(crate) struct FileCreationTimes(BTreeMap<(u32, String), u32>);
 
 impl FileCreationTimes {
     /// Returns the time that `saved` records, if any.
-    pub fn from_position(saved: &Position) -> Result<FileCreationTimes> {
+    pub(crate) fn from_position(saved: &Position) -> Result<FileCreationTimes> {
         let parsed = BinlogPosition::parse(&saved.text)?;
         let suffix = saved.text.split_once(SUFFIX);
         let created = suffix.and_then(|(_, rest)| rest.split(' ').next()?.parse().ok());
@@ -35,7 +35,12 @@ impl FileCreationTimes {
 
     /// Records the creation time of `file`, and forgets all other files but that of `current`.
     /// Fails if a different time is already known.
-    pub fn record(&mut self, current: &BinlogPosition, file: &str, created: u32) -> Result<()> {
+    pub(crate) fn record(
+        &mut self,
+        current: &BinlogPosition,
+        file: &str,
+        created: u32,
+    ) -> Result<()> {
         self.0.retain(|(_, name), _| *name == current.point.file);
         let key = (current.generation, file.to_owned());
         if *self.0.entry(key).or_insert(created) == created {
@@ -49,7 +54,7 @@ impl FileCreationTimes {
     }
 
     /// Returns the stored form of `position`, with the creation time of its file.
-    pub fn stamp(&self, position: &BinlogPosition) -> Position {
+    pub(crate) fn stamp(&self, position: &BinlogPosition) -> Position {
         let mut stored = position.position();
         let key = (position.generation, position.point.file.clone());
         if let Some(created) = self.0.get(&key) {
@@ -60,7 +65,7 @@ impl FileCreationTimes {
 }
 
 /// Returns the stored form of `position`, after reading the creation time of its file.
-pub async fn stamp_start_position(
+pub(crate) async fn stamp_start_position(
     host: &MysqlHost,
     session: MysqlSession,
     position: &BinlogPosition,

@@ -54,7 +54,7 @@ impl BinlogRetention {
     }
 }
 
-pub async fn read_retention(session: &mut MysqlSession) -> SqlResult<BinlogRetention> {
+pub(crate) async fn read_retention(session: &mut MysqlSession) -> SqlResult<BinlogRetention> {
     if let Some(hours) = rds_retention_hours(session).await? {
         let by = RetentionSetting::Service;
         let seconds = Some(hours * SECONDS_PER_HOUR);

@@ -9,18 +9,18 @@ use crate::connection::session::{MysqlSession, SqlSession, TextRow};
 use crate::error::MysqlError;
 
 /// The result of a query, with the server's error number on failure.
-pub type SqlResult<T> = std::result::Result<T, MysqlError>;
+pub(crate) type SqlResult<T> = std::result::Result<T, MysqlError>;
 
 /// The name and current size of a binlog file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct BinlogFile {
+pub(crate) struct BinlogFile {
     pub name: String,
     pub bytes: u64,
 }
 
 /// The current binlog end position, whether databases are filtered, and the executed GTIDs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct BinlogStatus {
+pub(crate) struct BinlogStatus {
     pub end: BinlogCoordinates,
     pub filtered: bool,
     /// MySQL's executed GTID set. It is sampled just before `end`, so it may lack the latest
@@ -29,7 +29,7 @@ pub struct BinlogStatus {
 }
 
 /// Runs `SHOW MASTER STATUS`. Returns `None` if binary logging is disabled.
-pub async fn binlog_status(session: &mut dyn SqlSession) -> SqlResult<Option<BinlogStatus>> {
+pub(crate) async fn binlog_status(session: &mut dyn SqlSession) -> SqlResult<Option<BinlogStatus>> {
     let row = query_with_fallback(session, "SHOW MASTER STATUS", "SHOW BINARY LOG STATUS").await?;
     let Some(row) = row.into_iter().next() else {
         return Ok(None);
@@ -44,7 +44,7 @@ pub async fn binlog_status(session: &mut dyn SqlSession) -> SqlResult<Option<Bin
 
 /// Runs `old`, and falls back to `new` on a syntax error. MySQL 8.4 removed the old names of some
 /// replication statements.
-pub async fn query_with_fallback(
+pub(crate) async fn query_with_fallback(
     session: &mut dyn SqlSession,
     old: &str,
     new: &str,
@@ -55,7 +55,7 @@ pub async fn query_with_fallback(
     }
 }
 
-pub fn binlog_disabled_error() -> Error {
+pub(crate) fn binlog_disabled_error() -> Error {
     Error::permanent(
         Code::LogUnusable,
         "binary logging is disabled (log_bin is OFF)",
@@ -63,13 +63,13 @@ pub fn binlog_disabled_error() -> Error {
 }
 
 /// Runs `SHOW MASTER STATUS`, and fails if binary logging is disabled.
-pub async fn require_binlog_status(session: &mut dyn SqlSession) -> Result<BinlogStatus> {
+pub(crate) async fn require_binlog_status(session: &mut dyn SqlSession) -> Result<BinlogStatus> {
     binlog_status(session)
         .await?
         .ok_or_else(binlog_disabled_error)
 }
 
-pub async fn list_binlog_files(session: &mut dyn SqlSession) -> SqlResult<Vec<BinlogFile>> {
+pub(crate) async fn list_binlog_files(session: &mut dyn SqlSession) -> SqlResult<Vec<BinlogFile>> {
     let rows = session.query_rows("SHOW BINARY LOGS").await?;
     let file = |row: TextRow| {
         let mut cells = row.into_iter();
@@ -82,7 +82,7 @@ pub async fn list_binlog_files(session: &mut dyn SqlSession) -> SqlResult<Vec<Bi
 
 /// Returns a string that identifies the server that writes the binlog. MariaDB has only a
 /// configured `server_id`, which need not be unique, so `validate_position` also compares GTIDs.
-pub async fn server_identity(session: &mut MysqlSession) -> Result<String> {
+pub(crate) async fn server_identity(session: &mut MysqlSession) -> Result<String> {
     if session.info.mariadb {
         let row = session
             .query_row("SELECT @@server_id, @@gtid_domain_id")
@@ -98,7 +98,7 @@ pub async fn server_identity(session: &mut MysqlSession) -> Result<String> {
 /// Derives the job's replica server ID. All workers of a job use the same ID, so the server
 /// terminates the previous dump session when a new one connects. The top bit is set to avoid the
 /// IDs of real servers.
-pub fn replica_id(job: &JobUid) -> u32 {
+pub(crate) fn replica_id(job: &JobUid) -> u32 {
     let head = job.0.get(..8).unwrap_or_default();
     let tail = job.0.get(24..).unwrap_or_default();
     let number = |digits: &str| u32::from_str_radix(digits, 16).unwrap_or(0);
@@ -106,7 +106,7 @@ pub fn replica_id(job: &JobUid) -> u32 {
 }
 
 /// Formats the job ID as a replica UUID, which MySQL uses to recognize a reconnecting replica.
-pub fn replica_uuid(job: &JobUid) -> String {
+pub(crate) fn replica_uuid(job: &JobUid) -> String {
     let part = |from: usize, to: usize| job.0.get(from..to).unwrap_or_default();
     format!(
         "{}-{}-{}-{}-{}",
@@ -120,7 +120,7 @@ pub fn replica_uuid(job: &JobUid) -> String {
 
 /// Classifies a server error from a binlog dump. Returns `None` if the error is not specific to
 /// binlog dumps.
-pub fn classify_dump_error(number: u16, message: &str) -> Option<Failure> {
+pub(crate) fn classify_dump_error(number: u16, message: &str) -> Option<Failure> {
     // 4052: another session uses the same replica server ID. Older servers report this as 1236.
     if !matches!(number, 1236 | 4052) {
         return None;

@@ -5,7 +5,7 @@ use common::sql::lexer::{CommentStyle, Syntax, TokenKind};
 
 /// The SQL modes and server flavor that affect tokenization.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct LexerMode {
+pub(crate) struct LexerMode {
     /// Whether `"a"` is an identifier rather than a string (`ANSI_QUOTES`).
     pub ansi_quotes: bool,
     /// Whether a backslash in a string is an ordinary character (`NO_BACKSLASH_ESCAPES`).
@@ -42,10 +42,10 @@ enum Token {
 
 /// The tokens of one SQL statement.
 #[derive(Clone, Debug, Default)]
-pub struct StatementTokens(Vec<Token>);
+pub(crate) struct StatementTokens(Vec<Token>);
 
 impl StatementTokens {
-    pub fn tokenize(sql: &str, dialect: LexerMode) -> StatementTokens {
+    pub(crate) fn tokenize(sql: &str, dialect: LexerMode) -> StatementTokens {
         let mut found = Vec::new();
         for token in dialect.syntax().tokens(sql) {
             match token.kind {
@@ -65,24 +65,24 @@ impl StatementTokens {
         StatementTokens(found)
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.0.len()
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// Returns the unquoted word at index `at` in upper case, or an empty string for any other
     /// token.
-    pub fn keyword(&self, at: usize) -> String {
+    pub(crate) fn keyword(&self, at: usize) -> String {
         match self.0.get(at) {
             Some(Token::Word(word, false)) => word.to_ascii_uppercase(),
             _ => String::new(),
         }
     }
 
-    pub fn is_keyword(&self, at: usize, word: &str) -> bool {
+    pub(crate) fn is_keyword(&self, at: usize, word: &str) -> bool {
         match self.0.get(at) {
             Some(Token::Word(found, false)) => found.eq_ignore_ascii_case(word),
             _ => false,
@@ -90,24 +90,24 @@ impl StatementTokens {
     }
 
     /// Returns whether the given keywords appear consecutively from index `at`.
-    pub fn are_keywords(&self, at: usize, words: &[&str]) -> bool {
+    pub(crate) fn are_keywords(&self, at: usize, words: &[&str]) -> bool {
         (at..)
             .zip(words)
             .all(|(at, word)| self.is_keyword(at, word))
     }
 
-    pub fn is_symbol(&self, at: usize, symbol: char) -> bool {
+    pub(crate) fn is_symbol(&self, at: usize, symbol: char) -> bool {
         self.0.get(at) == Some(&Token::Symbol(symbol))
     }
 
     /// Returns the index of the first occurrence of the keyword `word` in a range of tokens.
-    pub fn find(&self, mut part: std::ops::Range<usize>, word: &str) -> Option<usize> {
+    pub(crate) fn find(&self, mut part: std::ops::Range<usize>, word: &str) -> Option<usize> {
         part.find(|at| self.is_keyword(*at, word))
     }
 
     /// Returns the identifier at index `at`. A string literal is also accepted, because the server
     /// allows one as a name in some places.
-    pub fn identifier(&self, at: usize) -> Option<&str> {
+    pub(crate) fn identifier(&self, at: usize) -> Option<&str> {
         match self.0.get(at)? {
             Token::Word(name, _) | Token::Text(name) => Some(name),
             Token::Symbol(_) => None,
@@ -115,7 +115,7 @@ impl StatementTokens {
     }
 
     /// Returns the value of the string literal at index `at`.
-    pub fn string(&self, at: usize) -> Option<&str> {
+    pub(crate) fn string(&self, at: usize) -> Option<&str> {
         match self.0.get(at)? {
             Token::Text(text) => Some(text),
             _ => None,
@@ -124,7 +124,7 @@ impl StatementTokens {
 
     /// Parses the table name that starts at index `at`. Returns the optional database, the table
     /// and the index after the name.
-    pub fn table_name(&self, at: usize) -> Option<(Option<&str>, &str, usize)> {
+    pub(crate) fn table_name(&self, at: usize) -> Option<(Option<&str>, &str, usize)> {
         let first = match self.0.get(at)? {
             Token::Word(first, _) => first,
             // `.a` names a table in the default database.

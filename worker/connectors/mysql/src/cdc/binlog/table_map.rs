@@ -6,7 +6,7 @@
 use common::schema::{CanonicalType, Column};
 
 /// The column types, metadata and nullability from a table map event.
-pub struct TableMap<'a> {
+pub(crate) struct TableMap<'a> {
     pub types: &'a [u8],
     pub meta: &'a [u8],
     nulls: &'a [u8],
@@ -20,7 +20,7 @@ const SET_VALUES: u8 = 5;
 const ENUM_VALUES: u8 = 6;
 
 impl<'a> TableMap<'a> {
-    pub fn parse(map: &'a [u8]) -> Option<TableMap<'a>> {
+    pub(crate) fn parse(map: &'a [u8]) -> Option<TableMap<'a>> {
         // Skip the table ID and flags, then the length-prefixed, NUL-terminated database and table
         // names.
         let mut rest = map.get(8..)?;
@@ -42,7 +42,7 @@ impl<'a> TableMap<'a> {
 
     /// Describes the first difference from `columns` in nullability, column names, or `ENUM` and
     /// `SET` values. Names and values are logged only with `binlog_row_metadata=FULL`.
-    pub fn find_mismatch(&self, columns: &[Column]) -> Option<String> {
+    pub(crate) fn find_mismatch(&self, columns: &[Column]) -> Option<String> {
         for (at, column) in columns.iter().enumerate() {
             let nullable = self.nulls.get(at / 8)? >> (at % 8) & 1 == 1;
             if column.generated.is_none() && nullable != column.nullable {

@@ -8,7 +8,7 @@ use connector_base::api::change_stream_and_applier::DdlEffect;
 use super::column_definition::{ColumnDefinition, charset_of};
 use super::{DdlParser, TableOperation};
 
-pub const REASON_PARTITION: &str =
+pub(crate) const REASON_PARTITION: &str =
     "a table partition operation added or removed rows, which the binlog does not record";
 const REASON_CONSTRAINTS: &str = "indexes, constraints or column defaults changed";
 const REASON_COLUMNS_CHANGED: &str = "columns were dropped, renamed or modified";
@@ -16,11 +16,11 @@ const REASON_ALTER_IGNORE: &str =
     "ALTER IGNORE may have deleted rows that violate the new definition";
 const REASON_TABLESPACE: &str = "the tablespace was discarded or imported, which replaces all rows";
 const REASON_UNKNOWN_CLAUSE: &str = "the effect of this alteration on existing rows is unknown";
-pub const REASON_PRIMARY_KEY: &str = "the primary key changed";
+pub(crate) const REASON_PRIMARY_KEY: &str = "the primary key changed";
 const PRIMARY_KEY: AlterClause = AlterClause::UnloggedRows(REASON_PRIMARY_KEY);
 
 #[derive(Debug)]
-pub enum AlterClause {
+pub(crate) enum AlterClause {
     AddColumn {
         /// `None` if the definition is not understood.
         definition: Option<Box<ColumnDefinition>>,
@@ -50,7 +50,7 @@ pub enum AlterClause {
 }
 
 #[derive(Debug)]
-pub enum ColumnChange {
+pub(crate) enum ColumnChange {
     Drop,
     Rename(String),
     Redefine(Box<ColumnDefinition>),
@@ -58,7 +58,7 @@ pub enum ColumnChange {
 
 impl AlterClause {
     /// Returns the clause's possible effect on a table whose history is unknown, with a description.
-    pub fn effect(&self) -> (DdlEffect, &'static str) {
+    pub(crate) fn effect(&self) -> (DdlEffect, &'static str) {
         match self {
             Self::AddColumn { .. } => (DdlEffect::Columns, "columns were added"),
             Self::ChangeColumn { .. } => (DdlEffect::Rows, REASON_COLUMNS_CHANGED),

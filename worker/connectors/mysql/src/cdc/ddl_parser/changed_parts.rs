@@ -9,13 +9,13 @@ use super::alter_table::{AlterClause, ColumnChange, REASON_PRIMARY_KEY};
 use super::{DdlParser, TableName, TableOperation};
 
 /// The kind of an object in lower case, its name, and the changed part.
-pub type ChangedPart = (String, TableName, Part);
+pub(crate) type ChangedPart = (String, TableName, Part);
 
-pub const TABLE_KIND: &str = "table";
+pub(crate) const TABLE_KIND: &str = "table";
 
 impl DdlParser<'_> {
     /// Returns the changes in the order of execution. `operations` are those of the statement.
-    pub fn changed_parts(&self, operations: &[TableOperation]) -> Option<Vec<ChangedPart>> {
+    pub(crate) fn changed_parts(&self, operations: &[TableOperation]) -> Option<Vec<ChangedPart>> {
         let words = self.tokens;
         let (start, kind_at, name) = self.parse_header()?;
         let (verb, mut kind) = (words.keyword(start), words.keyword(kind_at).to_lowercase());

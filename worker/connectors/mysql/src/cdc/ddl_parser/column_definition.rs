@@ -9,7 +9,7 @@ use crate::catalog::type_mapping::{CatalogColumnType, canonical_type};
 use crate::connection::quote::quote_string;
 
 #[derive(Debug)]
-pub struct ColumnDefinition {
+pub(crate) struct ColumnDefinition {
     /// The attributes that determine row images. The character set is `None` unless it is stated.
     pub column: Column,
     /// Whether the column is a `TIMESTAMP` without the `NULL` attribute, whose nullability and
@@ -20,7 +20,7 @@ pub struct ColumnDefinition {
 }
 
 #[derive(Debug)]
-pub enum DefaultValue {
+pub(crate) enum DefaultValue {
     Null,
     Number(String),
     Text(String),
@@ -30,14 +30,14 @@ pub enum DefaultValue {
 }
 
 #[derive(Debug)]
-pub enum Placement {
+pub(crate) enum Placement {
     First,
     After(String),
 }
 
 /// Returns the character set for the name of a character set or collation. MariaDB's `uca1400`
 /// collations apply to several.
-pub fn charset_of(name: &str) -> Option<String> {
+pub(crate) fn charset_of(name: &str) -> Option<String> {
     match name.to_ascii_lowercase().split('_').next()? {
         "uca1400" => None,
         "utf8" => Some("utf8mb3".to_owned()),

@@ -3,9 +3,9 @@
 //! The change stream reports these operations, and a schema trace replays them. The server has
 //! accepted every statement, so the parser validates nothing.
 
-pub mod alter_table;
-pub mod changed_parts;
-pub mod column_definition;
+pub(crate) mod alter_table;
+pub(crate) mod changed_parts;
+pub(crate) mod column_definition;
 
 use std::ops::Range;
 
@@ -14,13 +14,13 @@ use super::binlog::query_event::BinlogStatement;
 use super::binlog::sql_lexer::StatementTokens;
 
 #[derive(Clone, Debug)]
-pub struct TableName {
+pub(crate) struct TableName {
     pub database: String,
     pub name: String,
 }
 
 #[derive(Debug)]
-pub enum TableOperation {
+pub(crate) enum TableOperation {
     /// Creates or replaces a table.
     Create(TableName),
     Drop(TableName),
@@ -31,7 +31,7 @@ pub enum TableOperation {
 }
 
 impl TableOperation {
-    pub fn tables(&self) -> impl Iterator<Item = &TableName> {
+    pub(crate) fn tables(&self) -> impl Iterator<Item = &TableName> {
         let tables = match self {
             Self::Create(table) | Self::Drop(table) | Self::Alter(table, _) => [Some(table), None],
             Self::Rename(from, to) => [Some(from), Some(to)],
@@ -40,7 +40,7 @@ impl TableOperation {
         tables.into_iter().flatten()
     }
 
-    pub fn clauses(&self) -> &[AlterClause] {
+    pub(crate) fn clauses(&self) -> &[AlterClause] {
         match self {
             Self::Alter(_, clauses) => clauses,
             _ => &[],
@@ -48,7 +48,7 @@ impl TableOperation {
     }
 }
 
-pub enum Ddl {
+pub(crate) enum Ddl {
     /// The operations in the order of execution; none for DDL on other objects.
     Tables(Vec<TableOperation>),
     /// A trigger or stored routine was created or dropped.
@@ -56,20 +56,20 @@ pub enum Ddl {
 }
 
 /// Returns the index of the first token after MariaDB's optional `SET STATEMENT … FOR`.
-pub fn statement_start(tokens: &StatementTokens) -> usize {
+pub(crate) fn statement_start(tokens: &StatementTokens) -> usize {
     if !tokens.are_keywords(0, &["SET", "STATEMENT"]) {
         return 0;
     }
     tokens.find(0..tokens.len(), "FOR").map_or(0, |at| at + 1)
 }
 
-pub struct DdlParser<'a> {
+pub(crate) struct DdlParser<'a> {
     statement: &'a BinlogStatement,
     tokens: &'a StatementTokens,
 }
 
 impl<'a> DdlParser<'a> {
-    pub fn new(statement: &'a BinlogStatement, tokens: &'a StatementTokens) -> Self {
+    pub(crate) fn new(statement: &'a BinlogStatement, tokens: &'a StatementTokens) -> Self {
         Self { statement, tokens }
     }
 
@@ -89,7 +89,7 @@ impl<'a> DdlParser<'a> {
     }
 
     /// Returns `None` unless the statement is a known form of `CREATE`, `ALTER`, `DROP` or `RENAME`.
-    pub fn parse(&self) -> Option<Ddl> {
+    pub(crate) fn parse(&self) -> Option<Ddl> {
         let (words, (start, kind, name)) = (self.tokens, self.parse_header()?);
         let verb = words.keyword(start);
         let has_modifier = |word| words.find(start..kind, word).is_some();

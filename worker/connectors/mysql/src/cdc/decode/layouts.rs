@@ -17,16 +17,21 @@ use super::type_change::CellRewrite;
 use crate::cdc::binlog::position::generation_of;
 use crate::cdc::statement_classifier::TableResolver;
 
-pub const REASON_FAILOVER: &str = "the source failed over before CDC had passed a schema change";
+pub(crate) const REASON_FAILOVER: &str =
+    "the source failed over before CDC had passed a schema change";
 
 /// Returns whether a reader at `after` needs layouts whose positions belong to an earlier server.
-pub fn is_lost_by_failover(history: &TableHistory, after: LogOrder, generation: u32) -> bool {
+pub(crate) fn is_lost_by_failover(
+    history: &TableHistory,
+    after: LogOrder,
+    generation: u32,
+) -> bool {
     let mut ends = history.layouts.iter().map(|layout| layout.until);
     ends.any(|end| end > after && generation_of(end) != generation)
 }
 
 /// A position in a schema history.
-pub struct LayoutCursor {
+pub(crate) struct LayoutCursor {
     history: SchemaHistory,
     planned_names: Arc<TableResolver>,
     /// The positions at which a layout ends, in ascending order.
@@ -37,7 +42,7 @@ pub struct LayoutCursor {
 
 impl LayoutCursor {
     /// Creates a cursor at the end of the history.
-    pub fn new(history: SchemaHistory, planned_names: Arc<TableResolver>) -> LayoutCursor {
+    pub(crate) fn new(history: SchemaHistory, planned_names: Arc<TableResolver>) -> LayoutCursor {
         let layouts = history.values().flat_map(|table| &table.layouts);
         let mut ends = Vec::from_iter(layouts.map(|layout| layout.until));
         ends.sort_unstable();
@@ -50,7 +55,7 @@ impl LayoutCursor {
     }
 
     /// Moves to `position`. Returns the table names there if any layout has changed.
-    pub fn seek(&mut self, position: LogOrder) -> Option<Arc<TableResolver>> {
+    pub(crate) fn seek(&mut self, position: LogOrder) -> Option<Arc<TableResolver>> {
         let passed = self.ends.partition_point(|end| *end <= position);
         let next_end = self.ends.get(passed).copied();
         if std::mem::replace(&mut self.next_end, next_end) == next_end {
@@ -62,14 +67,14 @@ impl LayoutCursor {
     }
 
     /// Returns the table's layout at the position, unless that is the planned one.
-    pub fn layout(&self, table: TableNo) -> Option<(&TableHistory, &Layout)> {
+    pub(crate) fn layout(&self, table: TableNo) -> Option<(&TableHistory, &Layout)> {
         let (next_end, history) = (self.next_end?, self.history.get(&table)?);
         let layout = history.layouts.iter().find(|it| it.until >= next_end)?;
         Some((history, layout))
     }
 
     /// Returns whether the table's plan includes the DDL that ends at `position`.
-    pub fn is_traced(&self, table: TableNo, position: LogOrder) -> bool {
+    pub(crate) fn is_traced(&self, table: TableNo, position: LogOrder) -> bool {
         self.history
             .get(&table)
             .is_some_and(|it| position <= it.traced_to)
@@ -83,7 +88,7 @@ enum ProjectedCell {
 }
 
 /// Converts the rows of an earlier layout into the copied columns of a plan.
-pub struct LayoutProjection {
+pub(crate) struct LayoutProjection {
     /// The indexes of the layout's columns that must be decoded, in ascending order.
     pub decoded: Vec<usize>,
     cells: Vec<ProjectedCell>,
@@ -91,7 +96,7 @@ pub struct LayoutProjection {
 
 impl LayoutProjection {
     /// Returns `None` unless the layout and the backfills determine every copied column.
-    pub fn new(plan: &TablePlan, history: &TableHistory, layout: &Layout) -> Option<Self> {
+    pub(crate) fn new(plan: &TablePlan, history: &TableHistory, layout: &Layout) -> Option<Self> {
         let index = |column: &Column| {
             let id = history.column_ids.get(&column.name)?;
             layout.columns.iter().position(|(known, _)| known == id)
@@ -121,7 +126,7 @@ impl LayoutProjection {
         (!decoded.is_empty()).then_some(Self { decoded, cells })
     }
 
-    pub fn append(&self, decoded: &RowBatch, rows: &mut RowBatch) {
+    pub(crate) fn append(&self, decoded: &RowBatch, rows: &mut RowBatch) {
         for row in Vec::from_iter(decoded.cells()).chunks_exact(self.decoded.len()) {
             for source in &self.cells {
                 let (cell, rewrite) = match source {

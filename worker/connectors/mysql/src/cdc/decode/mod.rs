@@ -2,6 +2,6 @@
 
 pub(super) mod layouts;
 pub mod rows_event;
-pub mod transaction_decoder;
+pub(crate) mod transaction_decoder;
 pub(super) mod type_change;
 pub mod value;

@@ -28,21 +28,21 @@ use crate::cdc::binlog::decompression::decompress_event;
 use crate::cdc::statement_classifier::TableResolver;
 
 /// Synthetic event type for `TRUNCATE`. Its payload is the job's table number.
-pub const TRUNCATE: u8 = 255;
+pub(crate) const TRUNCATE: u8 = 255;
 
 /// Rows event flag: the source session had `foreign_key_checks` off. The flags follow the table ID.
 const NO_FOREIGN_KEY_CHECKS: u8 = 0x02;
 
 /// The role of a binlog event type in row-based replication.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RowEventKind {
+pub(crate) enum RowEventKind {
     Map,
     Rows,
     Partial,
     Other,
 }
 
-pub fn row_event_kind(number: u8) -> RowEventKind {
+pub(crate) fn row_event_kind(number: u8) -> RowEventKind {
     match number {
         19 => RowEventKind::Map,
         23..=25 | 30..=32 | 166..=171 => RowEventKind::Rows,
@@ -52,14 +52,14 @@ pub fn row_event_kind(number: u8) -> RowEventKind {
 }
 
 /// Returns the table ID of a table map event or rows event.
-pub fn table_id(data: &[u8]) -> u64 {
+pub(crate) fn table_id(data: &[u8]) -> u64 {
     let mut id = [0; 8];
     id[..6].copy_from_slice(data.get(..6).unwrap_or(&[0; 6]));
     u64::from_le_bytes(id)
 }
 
 /// Returns the database name and table name of a table map event.
-pub fn table_map_names(data: &[u8]) -> Option<(&str, &str)> {
+pub(crate) fn table_map_names(data: &[u8]) -> Option<(&str, &str)> {
     let rest = data.get(8..)?;
     let (database, rest) = read_prefixed_name(rest)?;
     let (table, _) = read_prefixed_name(rest)?;
@@ -75,7 +75,7 @@ fn read_prefixed_name(data: &[u8]) -> Option<(&str, &[u8])> {
 /// A cache that maps binlog table IDs to job tables. An entry is valid until a different table map
 /// reuses the ID.
 #[derive(Default)]
-pub struct TableIdCache {
+pub(crate) struct TableIdCache {
     maps: HashMap<u64, CachedTableMap>,
 }
 
@@ -90,7 +90,7 @@ struct CachedTableMap {
 impl TableIdCache {
     /// Records a table map. If it describes a job table, returns that table and any mismatch with
     /// its planned definition.
-    pub fn note(
+    pub(crate) fn note(
         &mut self,
         names: &TableResolver,
         rows: &mut ChangeBatchDecoder,
@@ -124,12 +124,12 @@ impl TableIdCache {
     }
 
     /// Returns whether a rows event belongs to a table of the job.
-    pub fn is_ours(&self, data: &[u8]) -> bool {
+    pub(crate) fn is_ours(&self, data: &[u8]) -> bool {
         let known = self.maps.get(&table_id(data));
         known.is_some_and(|known| known.table.is_some())
     }
 
-    pub fn forget(&mut self) {
+    pub(crate) fn forget(&mut self) {
         self.maps.clear();
     }
 }

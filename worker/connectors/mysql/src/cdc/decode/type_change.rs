@@ -8,7 +8,7 @@ use crate::cdc::ddl_parser::column_definition::charset_of;
 
 /// The way in which an unchanged value is written in the new type.
 #[derive(Debug, PartialEq, Eq)]
-pub enum CellRewrite {
+pub(crate) enum CellRewrite {
     Unchanged,
     /// Pads the fraction with zeros to this number of digits.
     PadFraction(usize),
@@ -19,7 +19,12 @@ pub enum CellRewrite {
 impl CellRewrite {
     /// Returns `None` if the server may change a value when it converts `old` to `new`. In strict
     /// mode, it rejects numbers that do not fit instead.
-    pub fn between(old: &Column, new: &Column, form: CellForm, is_strict: bool) -> Option<Self> {
+    pub(crate) fn between(
+        old: &Column,
+        new: &Column,
+        form: CellForm,
+        is_strict: bool,
+    ) -> Option<Self> {
         use CanonicalType as T;
         if has_same_encoding(old, new) {
             return Some(Self::Unchanged);
@@ -61,7 +66,7 @@ impl CellRewrite {
         keeps_values.then_some(Self::Unchanged)
     }
 
-    pub fn write(&self, cell: &[u8], out: &mut Vec<u8>) {
+    pub(crate) fn write(&self, cell: &[u8], out: &mut Vec<u8>) {
         match self {
             Self::Unchanged | Self::PadFraction(0) => out.extend_from_slice(cell),
             Self::PadFraction(digits) => {
@@ -84,12 +89,12 @@ impl CellRewrite {
 }
 
 /// Returns whether two columns have the same type and character set.
-pub fn has_same_encoding(left: &Column, right: &Column) -> bool {
+pub(crate) fn has_same_encoding(left: &Column, right: &Column) -> bool {
     normalize_type(&left.native_type) == normalize_type(&right.native_type)
         && charset(left) == charset(right)
 }
 
-pub fn has_charset(column: &Column) -> bool {
+pub(crate) fn has_charset(column: &Column) -> bool {
     matches!(
         type_class(&column.native_type),
         TypeClass::Text | TypeClass::EnumOrSet

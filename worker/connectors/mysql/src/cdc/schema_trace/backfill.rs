@@ -15,7 +15,7 @@ const ZERO_DATE: &str = "0000-00-00";
 const ZERO_TIME: &str = "00:00:00";
 
 /// `column` is the column of `definition` with its effective character set.
-pub fn backfill(
+pub(super) fn backfill(
     definition: &ColumnDefinition,
     column: &Column,
     form: CellForm,

@@ -13,7 +13,7 @@ use crate::cdc::ddl_parser::column_definition::{ColumnDefinition, Placement, cha
 use crate::cdc::decode::rows_event::source_columns;
 use crate::cdc::decode::type_change::{CellRewrite, has_charset, has_same_encoding};
 
-pub struct TracedColumn {
+pub(super) struct TracedColumn {
     pub id: ColumnId,
     pub column: Column,
     /// The column's name in the plan, unless it was added since.
@@ -26,7 +26,7 @@ pub struct TracedColumn {
 }
 
 impl TracedColumn {
-    pub fn origin(&self) -> ColumnOrigin {
+    pub(super) fn origin(&self) -> ColumnOrigin {
         match &self.planned_name {
             Some(name) => ColumnOrigin::Kept(name.clone()),
             None => ColumnOrigin::Added(self.backfill.clone()),
@@ -34,7 +34,7 @@ impl TracedColumn {
     }
 }
 
-pub struct ColumnReplay {
+pub(super) struct ColumnReplay {
     pub columns: Vec<TracedColumn>,
     pub last_id: ColumnId,
     form: CellForm,
@@ -44,7 +44,11 @@ pub struct ColumnReplay {
 }
 
 impl ColumnReplay {
-    pub fn new(plan: &TablePlan, history: &TableHistory, mut last_id: ColumnId) -> ColumnReplay {
+    pub(super) fn new(
+        plan: &TablePlan,
+        history: &TableHistory,
+        mut last_id: ColumnId,
+    ) -> ColumnReplay {
         let trace = |column: Column| {
             let id = history
                 .column_ids
@@ -82,7 +86,7 @@ impl ColumnReplay {
         }
     }
 
-    pub fn layout(&self) -> Vec<(ColumnId, Column)> {
+    pub(super) fn layout(&self) -> Vec<(ColumnId, Column)> {
         self.columns
             .iter()
             .map(|it| (it.id, it.column.clone()))
@@ -90,7 +94,7 @@ impl ColumnReplay {
     }
 
     /// Returns whether the replay has arrived at the columns of an inspected table.
-    pub fn matches(&self, table: &TableSchema) -> bool {
+    pub(super) fn matches(&self, table: &TableSchema) -> bool {
         let is_same = |(traced, inspected): (&TracedColumn, &Column)| {
             let column = &traced.column;
             equals_ignoring_case(&column.name, &inspected.name)
@@ -105,7 +109,11 @@ impl ColumnReplay {
     /// Applies one statement. Returns `None` if the resulting columns are unknown.
     ///
     /// Clauses refer to columns by their old names, but `AFTER` uses the new names.
-    pub fn alter(&mut self, clauses: &[AlterClause], session: &SessionContext) -> Option<()> {
+    pub(super) fn alter(
+        &mut self,
+        clauses: &[AlterClause],
+        session: &SessionContext,
+    ) -> Option<()> {
         for clause in clauses {
             if let AlterClause::DefaultCharset(charset) = clause {
                 self.default_charset = Some(charset.clone());
@@ -259,7 +267,7 @@ impl ColumnReplay {
     }
 }
 
-pub fn next_id(last_id: &mut ColumnId) -> ColumnId {
+pub(super) fn next_id(last_id: &mut ColumnId) -> ColumnId {
     *last_id += 1;
     *last_id
 }

@@ -13,7 +13,7 @@ use crate::cdc::ddl_parser::TableOperation;
 use crate::cdc::ddl_parser::changed_parts::TABLE_KIND;
 use crate::connection::session::MysqlHost;
 
-pub async fn read_ddl_log(
+pub(crate) async fn read_ddl_log(
     host: &MysqlHost,
     from: &StartPosition,
     end: &Position,

@@ -39,14 +39,14 @@ const DELETE_ROWS: [u8; 4] = [25, 32, 168, 171];
 
 /// A row change that can trigger a cascade.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
-pub enum ParentChange {
+pub(crate) enum ParentChange {
     Update,
     Delete,
 }
 
 /// The properties of the source that determine the meaning of its DDL.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub struct SourceSettings {
+pub(crate) struct SourceSettings {
     pub database: String,
     /// The databases that take its place, if they are the job's schemas.
     pub selection: Option<DatabaseSelection>,
@@ -59,7 +59,10 @@ pub struct SourceSettings {
 }
 
 impl SourceSettings {
-    pub async fn read(host: &MysqlHost, session: &mut MysqlSession) -> Result<SourceSettings> {
+    pub(crate) async fn read(
+        host: &MysqlHost,
+        session: &mut MysqlSession,
+    ) -> Result<SourceSettings> {
         let sql = "SELECT @@lower_case_table_names, @@system_time_zone";
         let row = session.query_row(sql).await?.unwrap_or_default();
         Ok(SourceSettings {
@@ -75,12 +78,12 @@ impl SourceSettings {
     }
 
     /// Compares two table or database names as the server does.
-    pub fn is_same_name(&self, left: &str, right: &str) -> bool {
+    pub(crate) fn is_same_name(&self, left: &str, right: &str) -> bool {
         left == right || (self.ignores_case && equals_ignoring_case(left, right))
     }
 
     /// Returns the settings for the tables of one schema, whose names then identify them.
-    pub fn within(&self, schema: Option<&String>) -> SourceSettings {
+    pub(crate) fn within(&self, schema: Option<&String>) -> SourceSettings {
         SourceSettings {
             database: schema.unwrap_or(&self.database).clone(),
             selection: None,
@@ -89,19 +92,19 @@ impl SourceSettings {
         }
     }
 
-    pub fn is_database(&self, name: &str) -> bool {
+    pub(crate) fn is_database(&self, name: &str) -> bool {
         match &self.selection {
             Some(selection) => is_selected(selection, name, self.ignores_case),
             None => self.is_same_name(name, &self.database),
         }
     }
 
-    pub fn is_table(&self, table: &TableName, name: &str) -> bool {
+    pub(crate) fn is_table(&self, table: &TableName, name: &str) -> bool {
         self.is_same_name(&table.name, name) && self.is_database(&table.database)
     }
 
     /// Returns whether `operation` affects the named table, or any table of the source database.
-    pub fn affects(&self, operation: &TableOperation, name: Option<&str>) -> bool {
+    pub(crate) fn affects(&self, operation: &TableOperation, name: Option<&str>) -> bool {
         match operation {
             TableOperation::DropDatabase(database) => self.is_database(database),
             _ => operation
@@ -115,12 +118,12 @@ fn table_key(database: &str, table: &str) -> String {
     format!("{database}.{table}").to_lowercase()
 }
 
-pub fn equals_ignoring_case(left: &str, right: &str) -> bool {
+pub(crate) fn equals_ignoring_case(left: &str, right: &str) -> bool {
     let [left, right] = [left, right].map(|name| name.chars().flat_map(char::to_lowercase));
     left.eq(right)
 }
 
-pub struct LoggedDdl {
+pub(crate) struct LoggedDdl {
     /// The position just after the statement.
     pub position: LogOrder,
     /// The end of the transaction, which for `CREATE TABLE … SELECT` includes the rows.
@@ -138,7 +141,7 @@ pub struct LoggedDdl {
 
 impl LoggedDdl {
     /// After a failover, a reader's position may precede transactions that it has passed.
-    pub fn is_passed(&self, reader: &BinlogPosition) -> bool {
+    pub(crate) fn is_passed(&self, reader: &BinlogPosition) -> bool {
         let gtids = reader.executed.as_ref().zip(self.gtid.as_ref());
         gtids.is_some_and(|(executed, gtid)| executed.contains(gtid))
     }
@@ -146,7 +149,7 @@ impl LoggedDdl {
 
 /// The DDL in one range of the binlog.
 #[derive(Default)]
-pub struct DdlScan {
+pub(crate) struct DdlScan {
     pub source: SourceSettings,
     pub statements: Vec<LoggedDdl>,
     start: LogOrder,
@@ -162,7 +165,10 @@ pub struct DdlScan {
 impl DdlScan {
     /// Starts an empty range at the end of the binlog. Returns `None` unless the binlog has the DDL
     /// of all databases and replication sources, and the account may read it.
-    pub async fn at_end(host: &MysqlHost, session: &mut MysqlSession) -> Result<Option<DdlScan>> {
+    pub(crate) async fn at_end(
+        host: &MysqlHost,
+        session: &mut MysqlSession,
+    ) -> Result<Option<DdlScan>> {
         if !Box::pin(prerequisites::can_read_ddl(session, host)).await? {
             return Ok(None);
         }
@@ -174,7 +180,7 @@ impl DdlScan {
     }
 
     /// Returns an empty range that starts at the end of this one.
-    pub fn successor(&self) -> DdlScan {
+    pub(crate) fn successor(&self) -> DdlScan {
         DdlScan {
             source: self.source.clone(),
             end: self.end.clone(),
@@ -183,7 +189,7 @@ impl DdlScan {
     }
 
     /// Moves the start of the range to `after`, and keeps what was scanned beyond it.
-    pub fn start_at(&mut self, source: SourceSettings, after: &BinlogPosition) {
+    pub(crate) fn start_at(&mut self, source: SourceSettings, after: &BinlogPosition) {
         if self.source != source || !(self.start..self.end()).contains(&after.order()) {
             *self = DdlScan {
                 source,
@@ -199,7 +205,7 @@ impl DdlScan {
     }
 
     /// Returns whether the range has such a change of the table before `statement`.
-    pub fn has_change_before(
+    pub(crate) fn has_change_before(
         &self,
         (database, table): (&str, &str),
         change: ParentChange,
@@ -211,7 +217,7 @@ impl DdlScan {
         positions.is_some_and(|all| all.iter().any(|it| *it < statement.position))
     }
 
-    pub fn end(&self) -> LogOrder {
+    pub(crate) fn end(&self) -> LogOrder {
         self.end.order_in(self.source.generation)
     }
 
@@ -224,7 +230,7 @@ impl DdlScan {
 
     /// Extends the range to `end`. Returns false if it stops earlier, between two transactions,
     /// because it has read `bytes_max`. The scan is unusable after an error.
-    pub async fn extend(
+    pub(crate) async fn extend(
         &mut self,
         host: &MysqlHost,
         end: &BinlogCoordinates,

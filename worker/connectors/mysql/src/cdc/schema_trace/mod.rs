@@ -46,10 +46,10 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Traces schemas, and remembers the scanned part of the binlog between calls.
 #[derive(Clone, Default)]
-pub struct SchemaTracer(Arc<Mutex<DdlScan>>);
+pub(crate) struct SchemaTracer(Arc<Mutex<DdlScan>>);
 
 impl SchemaTracer {
-    pub async fn trace(
+    pub(crate) async fn trace(
         &self,
         host: &MysqlHost,
         request: &StreamRequest,

@@ -24,7 +24,7 @@ use crate::cdc::statement_classifier::REASON_DROPPED;
 use crate::cdc::stream::transaction_buffer::MAX_STATEMENT_CHARS;
 
 const REASON_MISMATCH: &str = "the statements in the binlog do not explain the table's definition";
-pub const REASON_CASCADES: &str =
+pub(crate) const REASON_CASCADES: &str =
     "a foreign key changed whose cascades are not written to the binlog";
 const REASON_UNIQUE_KEY: &str = "a unique key that may identify the rows was dropped";
 /// Stands for every table partition in [`NativeHistory::redefined_partitions`].
@@ -39,7 +39,7 @@ struct NativeHistory {
     redefined_partitions: BTreeSet<String>,
 }
 
-pub struct TableReplay<'a> {
+pub(super) struct TableReplay<'a> {
     server: &'a SourceSettings,
     /// The settings within `schema`.
     source: SourceSettings,
@@ -65,7 +65,7 @@ pub struct TableReplay<'a> {
 }
 
 impl<'a> TableReplay<'a> {
-    pub fn new(
+    pub(super) fn new(
         source: &'a SourceSettings,
         spec: &'a JobSpec,
         plan: &'a TablePlan,
@@ -93,7 +93,7 @@ impl<'a> TableReplay<'a> {
         }
     }
 
-    pub fn apply(&mut self, statement: &'a LoggedDdl) {
+    pub(super) fn apply(&mut self, statement: &'a LoggedDdl) {
         let affects = |source: &SourceSettings, name: &str| {
             let mut operations = statement.operations.iter();
             operations.any(|it| source.affects(it, Some(name)))
@@ -172,7 +172,7 @@ impl<'a> TableReplay<'a> {
     }
 
     /// Returns whether `table` is the followed table rather than a replacement.
-    pub fn is_followed(&self, table: &TableSchema) -> bool {
+    pub(crate) fn is_followed(&self, table: &TableSchema) -> bool {
         table.schema.iter().all(|it| self.source.is_database(it))
             && self
                 .name
@@ -180,11 +180,11 @@ impl<'a> TableReplay<'a> {
     }
 
     /// Returns whether the replay has determined other columns than the catalog shows.
-    pub fn contradicts(&self, current: &TableSchema) -> bool {
+    pub(crate) fn contradicts(&self, current: &TableSchema) -> bool {
         self.is_followed(current) && self.lost_columns.is_none() && !self.columns.matches(current)
     }
 
-    pub fn is_unchanged(&self, current: &TableSchema) -> bool {
+    pub(super) fn is_unchanged(&self, current: &TableSchema) -> bool {
         // Between engines, the plan has ordinary columns in place of generated ones.
         let is_real = |change: &TableChange| match change {
             TableChange::Generation(_) | TableChange::Default(_) => {
@@ -200,7 +200,11 @@ impl<'a> TableReplay<'a> {
 
     /// Builds the trace to the table's `current` definition, which is valid at position `end`.
     /// Returns `None` if the table must wait until the reader reaches its next statement.
-    pub fn finish(mut self, current: Option<&TableSchema>, end: LogOrder) -> Option<TableTrace> {
+    pub(super) fn finish(
+        mut self,
+        current: Option<&TableSchema>,
+        end: LogOrder,
+    ) -> Option<TableTrace> {
         let mut trace = TableTrace {
             definition: current.cloned(),
             ..TableTrace::default()

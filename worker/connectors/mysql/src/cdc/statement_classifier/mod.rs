@@ -12,8 +12,8 @@ use std::ops::Range;
 use common::base::id::TableNo;
 use connector_base::api::change_stream_and_applier::{AddedColumn, DdlEffect};
 
-pub use self::table_resolver::TableResolver;
-pub use self::xid::Xid;
+pub(crate) use self::table_resolver::TableResolver;
+pub(crate) use self::xid::Xid;
 use self::xid::parse_xid;
 use super::binlog::query_event::BinlogStatement;
 use super::binlog::sql_lexer::StatementTokens;
@@ -23,7 +23,7 @@ use super::ddl_parser::{Ddl, DdlParser, TableOperation, statement_start};
 
 /// The classification of an SQL statement in the binlog.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum StatementClass {
+pub(crate) enum StatementClass {
     Begin,
     Commit,
     Rollback,
@@ -42,7 +42,7 @@ pub enum StatementClass {
 
 /// The tables that a statement affects, and its effect on them.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AffectedTables {
+pub(crate) struct AffectedTables {
     /// The affected tables of the job, in ascending order.
     pub tables: Vec<TableNo>,
     /// Names of new tables that match the job's table selection.
@@ -57,7 +57,7 @@ pub struct AffectedTables {
 
 /// The write targets and function calls of a DML statement.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DmlStatement {
+pub(crate) struct DmlStatement {
     /// The tables that the statement writes to, as (database, table), or `None` if they cannot be
     /// determined.
     pub to: Option<Vec<(String, String)>>,
@@ -69,7 +69,7 @@ pub(super) const REASON_DROPPED: &str = "the table was dropped, renamed or repla
 
 impl AffectedTables {
     /// Returns whether the statement may have dropped or renamed the tables.
-    pub fn removes_tables(&self) -> bool {
+    pub(crate) fn removes_tables(&self) -> bool {
         self.why == REASON_DROPPED
     }
 
@@ -83,7 +83,10 @@ const REASON_CREATED: &str = "a table with this name was created";
 const REASON_UNKNOWN: &str = "the effect of this statement on existing rows is unknown";
 
 /// Classifies a binlog statement by its effect on the tables in `names`.
-pub fn classify_statement(names: &TableResolver, statement: &BinlogStatement) -> StatementClass {
+pub(crate) fn classify_statement(
+    names: &TableResolver,
+    statement: &BinlogStatement,
+) -> StatementClass {
     let classifier = StatementClassifier {
         names,
         statement,
@@ -328,7 +331,7 @@ pub(super) mod tests {
     use super::*;
     use crate::cdc::binlog::sql_lexer::LexerMode;
 
-    pub fn table_plan(name: &str) -> TablePlan {
+    pub(crate) fn table_plan(name: &str) -> TablePlan {
         let source = TableSchema {
             schema: None,
             member: None,

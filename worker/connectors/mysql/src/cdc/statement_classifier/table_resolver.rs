@@ -92,7 +92,7 @@ impl TableResolver {
     }
 
     /// Finds the tables with a lower-case name, regardless of the server's case sensitivity.
-    pub fn find_folded(&self, name: &(String, String)) -> Vec<TableNo> {
+    pub(crate) fn find_folded(&self, name: &(String, String)) -> Vec<TableNo> {
         self.folded.get(name).cloned().unwrap_or_default()
     }
 
@@ -103,7 +103,7 @@ impl TableResolver {
     }
 
     /// Returns all job tables in the given database.
-    pub fn of_database(&self, schema: &str) -> Vec<TableNo> {
+    pub(crate) fn of_database(&self, schema: &str) -> Vec<TableNo> {
         let schema = self.normalize_case(schema);
         let tables = self
             .tables

@@ -4,7 +4,7 @@ use std::fmt;
 
 /// The identifier of an XA transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Xid {
+pub(crate) struct Xid {
     pub format: i64,
     pub gtrid: Vec<u8>,
     pub bqual: Vec<u8>,

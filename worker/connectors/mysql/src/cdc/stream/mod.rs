@@ -4,9 +4,9 @@
 //! they commit or roll back, so reading may have to start before the resume position. After a
 //! failover, reading starts at the beginning of a file, and transactions are skipped by GTID.
 
-pub mod event_handlers;
+pub(crate) mod event_handlers;
 pub mod schema_drift;
-pub mod transaction_buffer;
+pub(crate) mod transaction_buffer;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;

@@ -13,7 +13,7 @@ use connector_base::{Error, Result};
 use tokio::fs::File;
 use tokio::io::{AsyncReadExt, AsyncSeekExt, AsyncWriteExt, BufReader};
 
-pub use crate::cdc::binlog::gtid_set::Gtid;
+pub(crate) use crate::cdc::binlog::gtid_set::Gtid;
 use crate::cdc::binlog::position::BinlogCoordinates;
 use crate::cdc::statement_classifier::AffectedTables;
 
@@ -21,7 +21,7 @@ use crate::cdc::statement_classifier::AffectedTables;
 const FRAME_HEADER_BYTES: usize = 5;
 
 /// The buffered events and metadata of one binlog transaction or standalone statement.
-pub struct EventGroup {
+pub(crate) struct EventGroup {
     /// The binlog position of the first event.
     pub start: BinlogCoordinates,
     /// The commit time in Unix milliseconds, if the GTID event provides it.
@@ -51,7 +51,7 @@ struct EventSpillFile {
 }
 
 /// A reader that returns the buffered events of a transaction in order.
-pub struct BufferedEvents {
+pub(crate) struct BufferedEvents {
     group: EventGroup,
     spool: Option<(BufReader<File>, u64)>,
     offset: usize,
@@ -67,7 +67,7 @@ fn spill_error(error: &std::io::Error) -> Error {
 }
 
 impl EventGroup {
-    pub fn new(start: BinlogCoordinates) -> EventGroup {
+    pub(crate) fn new(start: BinlogCoordinates) -> EventGroup {
         EventGroup {
             start,
             at_ms: None,
@@ -83,16 +83,16 @@ impl EventGroup {
         }
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.frames.is_empty() && self.spool.is_none()
     }
 
     /// Returns the number of bytes buffered in memory.
-    pub fn in_memory(&self) -> usize {
+    pub(crate) fn in_memory(&self) -> usize {
         self.frames.len()
     }
 
-    pub fn push(&mut self, kind: u8, data: &[u8]) {
+    pub(crate) fn push(&mut self, kind: u8, data: &[u8]) {
         self.frames.push(kind);
         self.frames
             .extend_from_slice(&(data.len() as u32).to_le_bytes());
@@ -100,7 +100,7 @@ impl EventGroup {
     }
 
     /// Moves the events buffered in memory to the temporary file.
-    pub async fn spill(&mut self) -> Result<()> {
+    pub(crate) async fn spill(&mut self) -> Result<()> {
         let spool = match self.spool.take() {
             Some(spool) => spool,
             None => {
@@ -132,14 +132,14 @@ impl EventGroup {
         self.spool.as_ref().map_or(0, |spool| spool.bytes) + self.frames.len() as u64
     }
 
-    pub fn savepoint(&mut self, name: String) {
+    pub(crate) fn savepoint(&mut self, name: String) {
         self.savepoints.retain(|(known, _)| *known != name);
         self.savepoints.push((name, self.total_bytes()));
     }
 
     /// Discards the events after the named savepoint. Fails if some of them were already spilled to
     /// disk.
-    pub fn rollback_to(&mut self, name: &str) -> Result<()> {
+    pub(crate) fn rollback_to(&mut self, name: &str) -> Result<()> {
         let Some(index) = self.savepoints.iter().position(|(known, _)| known == name) else {
             let what = format!(
                 "the transaction at binlog position {} rolls back to an unknown savepoint",
@@ -164,7 +164,7 @@ impl EventGroup {
         Ok(())
     }
 
-    pub async fn into_frames(mut self) -> Result<BufferedEvents> {
+    pub(crate) async fn into_frames(mut self) -> Result<BufferedEvents> {
         let spool = match self.spool.take() {
             None => None,
             Some(mut spool) => {
@@ -187,7 +187,7 @@ impl EventGroup {
 
 impl BufferedEvents {
     /// Returns the type and payload of the next event.
-    pub async fn next(&mut self) -> Result<Option<(u8, &[u8])>> {
+    pub(crate) async fn next(&mut self) -> Result<Option<(u8, &[u8])>> {
         if let Some((reader, left)) = &mut self.spool
             && *left > 0
         {
@@ -220,7 +220,7 @@ pub(crate) const MAX_STATEMENT_CHARS: usize = 400;
 
 /// A statement whose effect is not described by row events and must be reported as schema drift.
 #[derive(Clone, Debug)]
-pub struct DriftNotice {
+pub(crate) struct DriftNotice {
     pub touched: AffectedTables,
     pub statement: String,
     /// Whether the effect survives a rollback of the transaction.
@@ -228,7 +228,7 @@ pub struct DriftNotice {
 }
 
 impl DriftNotice {
-    pub fn new(touched: AffectedTables, sql: &str, stays: bool) -> DriftNotice {
+    pub(crate) fn new(touched: AffectedTables, sql: &str, stays: bool) -> DriftNotice {
         DriftNotice {
             touched,
             statement: sql.chars().take(MAX_STATEMENT_CHARS).collect(),

@@ -15,9 +15,9 @@ use crate::connection::quote::{quote_ident, text_literal};
 use crate::error::MysqlError;
 
 /// ER_BAD_DB_ERROR.
-pub const UNKNOWN_DATABASE: u16 = 1049;
+pub(crate) const UNKNOWN_DATABASE: u16 = 1049;
 /// ER_DBACCESS_DENIED_ERROR.
-pub const DATABASE_DENIED: u16 = 1044;
+pub(crate) const DATABASE_DENIED: u16 = 1044;
 
 const SYSTEM_DATABASES: [&str; 8] = [
     "information_schema",
@@ -31,7 +31,7 @@ const SYSTEM_DATABASES: [&str; 8] = [
 ];
 
 /// Returns whether a database belongs to the server or to Sterna, or is merely a directory.
-pub fn is_internal(name: &str) -> bool {
+pub(crate) fn is_internal(name: &str) -> bool {
     let job = name
         .strip_prefix("sterna_")
         .and_then(|rest| rest.split('_').next());
@@ -41,7 +41,7 @@ pub fn is_internal(name: &str) -> bool {
 }
 
 /// Returns whether `selection` covers a database, as a statement may spell it.
-pub fn is_selected(selection: &DatabaseSelection, name: &str, ignores_case: bool) -> bool {
+pub(crate) fn is_selected(selection: &DatabaseSelection, name: &str, ignores_case: bool) -> bool {
     !is_internal(name)
         && (selection.selects(name) || (ignores_case && selection.selects(&name.to_lowercase())))
 }

@@ -11,17 +11,17 @@ use crate::connection::replica_status::is_replica;
 use common::base::limits;
 
 /// Name of the write block's control table, which has one row per job.
-pub const CONTROL_TABLE: &str = "sterna_gate";
+pub(crate) const CONTROL_TABLE: &str = "sterna_gate";
 /// The comment of a control table whose write block covers other databases too.
-pub const SERVER_COMMENT: &str = "several databases";
+pub(crate) const SERVER_COMMENT: &str = "several databases";
 /// Control row state: this job has made the server read-only, and no other job may claim it. The
 /// write-blocking triggers ignore this state.
-pub const READ_ONLY: u8 = 3;
+pub(crate) const READ_ONLY: u8 = 3;
 /// Control row state: the job is making the server writable again.
-pub const OPENING: u8 = 4;
+pub(crate) const OPENING: u8 = 4;
 
 /// Fails if the server `name` does not meet `requirement`. The session needs no settings.
-pub async fn check_host(
+pub(crate) async fn check_host(
     session: &mut dyn SqlSession,
     name: &str,
     database: &str,
@@ -54,7 +54,7 @@ async fn is_blocked_by_cutover(session: &mut dyn SqlSession, database: &str) -> 
 }
 
 /// Returns the databases that have a control table, and whether it has [`SERVER_COMMENT`].
-pub async fn find_control_tables(session: &mut MysqlSession) -> Result<Vec<(String, bool)>> {
+pub(crate) async fn find_control_tables(session: &mut MysqlSession) -> Result<Vec<(String, bool)>> {
     let sql = format!(
         "SELECT table_schema, table_comment FROM information_schema.tables WHERE table_name = '{CONTROL_TABLE}'"
     );

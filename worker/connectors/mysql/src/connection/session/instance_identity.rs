@@ -8,9 +8,9 @@ use crate::error::MysqlError;
 
 /// A query for the server's runtime identity and clock. MariaDB has no `server_uuid` and skips
 /// versioned comments for 5.7.
-pub const INSTANCE_QUERY: &str = "SELECT CONCAT_WS(' ', @@hostname, 'port', @@port, @@datadir, 'server_id', @@GLOBAL.server_id \
+pub(crate) const INSTANCE_QUERY: &str = "SELECT CONCAT_WS(' ', @@hostname, 'port', @@port, @@datadir, 'server_id', @@GLOBAL.server_id \
     /*!50700 , @@server_uuid */), UNIX_TIMESTAMP() * 1000";
-pub const GALERA_INSTANCE_QUERY: &str = "SELECT CONCAT_WS(' ', 'cluster', @@wsrep_cluster_name, 'wsrep_on', @@wsrep_on), UNIX_TIMESTAMP() * 1000";
+pub(crate) const GALERA_INSTANCE_QUERY: &str = "SELECT CONCAT_WS(' ', 'cluster', @@wsrep_cluster_name, 'wsrep_on', @@wsrep_on), UNIX_TIMESTAMP() * 1000";
 
 /// Returns the parts of the result of [`INSTANCE_QUERY`] before and after the port.
 fn without_port(runtime_id: &str) -> Option<(&str, &str)> {
@@ -19,7 +19,7 @@ fn without_port(runtime_id: &str) -> Option<(&str, &str)> {
 }
 
 /// Fails if the session reached a different server instance than the job expects.
-pub async fn verify_instance(
+pub(crate) async fn verify_instance(
     host: &MysqlHost,
     session: &mut dyn SqlSession,
     info: &MysqlServerInfo,

@@ -33,8 +33,8 @@ use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Params, Statement, Value};
 use tokio::time::{sleep, timeout};
 
-pub use self::setup::{Connect, apply_settings};
-pub use self::sql_session::SqlSession;
+pub(crate) use self::setup::{Connect, apply_settings};
+pub(crate) use self::sql_session::SqlSession;
 use super::handshake::MysqlConnectOptions;
 use super::quote::sql_to_utf8;
 use super::table_tracking::watch_statement;
@@ -42,18 +42,19 @@ use crate::error::{CANNOT_CONVERT_STRING, MysqlError, classify};
 
 /// The strict `sql_mode` of Sterna's sessions. It allows zero and invalid dates, and preserves 0 in
 /// `AUTO_INCREMENT` columns, so that source values can be copied unchanged.
-pub const SQL_MODE: &str = "STRICT_ALL_TABLES,NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES,\
+pub(crate) const SQL_MODE: &str = "STRICT_ALL_TABLES,NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES,\
                             NO_ENGINE_SUBSTITUTION,ERROR_FOR_DIVISION_BY_ZERO";
 /// The non-strict variant of [`SQL_MODE`], which stores invalid values with a warning. Loads that
 /// use it must check the warnings.
-pub const SQL_MODE_LAX: &str = "NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES,NO_ENGINE_SUBSTITUTION";
+pub(crate) const SQL_MODE_LAX: &str =
+    "NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES,NO_ENGINE_SUBSTITUTION";
 
 /// Initial delay before listing transactions again. InnoDB refreshes the list only after it has
 /// been unread for 0.1 s.
 const LIST_RETRY_DELAY: Duration = Duration::from_millis(130);
 
 /// A result row as text, with `None` for NULL.
-pub type TextRow = Vec<Option<String>>;
+pub(crate) type TextRow = Vec<Option<String>>;
 
 fn value_to_text(value: Option<Value>) -> Option<String> {
     match value {
@@ -133,7 +134,7 @@ impl MysqlServerInfo {
     }
 
     /// Returns whether the server predates the data dictionary and dynamic privileges of MySQL 8.0.
-    pub fn is_mysql_57(&self) -> bool {
+    pub(crate) fn is_mysql_57(&self) -> bool {
         !self.mariadb && self.version.starts_with("5.")
     }
 }
@@ -246,12 +247,12 @@ impl MysqlSession {
 
     /// Prevents other jobs from reusing this session. Called before the session is recorded in a
     /// fence row, because the next owner of that row terminates it.
-    pub fn restrict_to_job(&mut self) {
+    pub(crate) fn restrict_to_job(&mut self) {
         self.ticket.take_if(|ticket| ticket.reservation.is_none());
     }
 
     /// Returns the metadata tables that this connection has already located for its job.
-    pub fn cached_metadata(&self) -> Option<MetadataTables> {
+    pub(crate) fn cached_metadata(&self) -> Option<MetadataTables> {
         self.ticket.as_ref()?.reservation.as_ref()?;
         self.metadata.clone()
     }
@@ -271,7 +272,7 @@ impl MysqlSession {
     }
 
     /// Runs a statement that returns no rows. A timeout closes the session.
-    pub async fn run_with_timeout(
+    pub(crate) async fn run_with_timeout(
         &mut self,
         sql: &str,
         deadline_ms: u64,
@@ -281,7 +282,7 @@ impl MysqlSession {
 
     /// Runs a statement that may contain raw binary values. `named` is the text that identifies it
     /// in a timeout error.
-    pub async fn run_bytes(
+    pub(crate) async fn run_bytes(
         &mut self,
         sql: &[u8],
         named: &str,
@@ -345,7 +346,7 @@ impl MysqlSession {
     }
 
     /// Runs a query with a small result and returns all rows as text.
-    pub async fn query_rows(&mut self, sql: &str) -> Result<Vec<TextRow>, MysqlError> {
+    pub(crate) async fn query_rows(&mut self, sql: &str) -> Result<Vec<TextRow>, MysqlError> {
         self.query_with_timeout(sql, limits::STATEMENT_DEADLINE_MS)
             .await
     }
@@ -354,7 +355,7 @@ impl MysqlSession {
     ///
     /// MySQL 9.7 fails to list sessions or transactions while any running statement contains a
     /// character outside utf8mb3, such as an emoji. Such queries are retried until the timeout.
-    pub async fn query_with_timeout(
+    pub(crate) async fn query_with_timeout(
         &mut self,
         sql: &str,
         deadline_ms: u64,
@@ -420,17 +421,17 @@ impl MysqlSession {
     }
 
     /// Runs a query and returns its first row.
-    pub async fn query_row(&mut self, sql: &str) -> Result<Option<TextRow>, MysqlError> {
+    pub(crate) async fn query_row(&mut self, sql: &str) -> Result<Option<TextRow>, MysqlError> {
         SqlSession::query_row(self, sql).await
     }
 
     /// Runs a query and returns the first value of its first row.
-    pub async fn query_value(&mut self, sql: &str) -> Result<Option<String>, MysqlError> {
+    pub(crate) async fn query_value(&mut self, sql: &str) -> Result<Option<String>, MysqlError> {
         SqlSession::query_value(self, sql).await
     }
 
     /// Sets the input for the next `LOAD DATA LOCAL` on this session.
-    pub fn set_infile(&mut self, data: mysql_async::InfileData) -> Result<(), MysqlError> {
+    pub(crate) fn set_infile(&mut self, data: mysql_async::InfileData) -> Result<(), MysqlError> {
         // The driver requires a Sync future, and the stream is not Sync.
         let data = std::sync::Mutex::new(Some(data));
         self.conn()?.set_infile_handler(async move {
@@ -445,14 +446,14 @@ impl MysqlSession {
     }
 
     /// Returns whether the last complete result came with warnings.
-    pub fn has_warnings(&self) -> bool {
+    pub(crate) fn has_warnings(&self) -> bool {
         self.conn
             .as_ref()
             .is_some_and(|conn| conn.get_warnings() > 0)
     }
 
     /// Returns false if a timeout or fatal error has closed the session.
-    pub fn is_alive(&self) -> bool {
+    pub(crate) fn is_alive(&self) -> bool {
         self.conn.is_some()
     }
 
@@ -587,7 +588,7 @@ fn session_list_error(mut failed: MysqlError) -> MysqlError {
 }
 
 /// Adds a remedy to an error.
-pub fn with_fix(mut failed: MysqlError, fix: String) -> MysqlError {
+pub(crate) fn with_fix(mut failed: MysqlError, fix: String) -> MysqlError {
     let failure: &mut Failure = &mut failed.error.failure;
     failure.fixes.push(fix);
     failed
@@ -614,7 +615,7 @@ impl MysqlSession {
     /// Executes a prepared statement for all parameter `rows`, in bulk if the server supports it.
     /// Otherwise rows are executed one by one and the outcome covers only the last. `named`
     /// identifies the statement in a timeout error.
-    pub async fn run_batch(
+    pub(crate) async fn run_batch(
         &mut self,
         statement: &Statement,
         rows: Vec<Vec<Value>>,
@@ -636,7 +637,10 @@ impl MysqlSession {
 impl MysqlSession {
     /// Applies the optional session settings for `purpose`, ignoring those that the server rejects.
     /// Fails only on connection errors.
-    pub async fn apply_optional_settings(&mut self, purpose: SessionUse) -> Result<(), MysqlError> {
+    pub(crate) async fn apply_optional_settings(
+        &mut self,
+        purpose: SessionUse,
+    ) -> Result<(), MysqlError> {
         self.run_each(&optional_settings(self.info.mariadb, purpose))
             .await?;
         Ok(())

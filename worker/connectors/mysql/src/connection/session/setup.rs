@@ -84,7 +84,7 @@ impl ServerProfile {
 
 /// A kind of connection that [`MysqlHost::connect_session`] can open.
 #[async_trait]
-pub trait Connect: SqlSession + Sized {
+pub(crate) trait Connect: SqlSession + Sized {
     /// Authenticates at one host of the endpoint `host`.
     async fn connect(
         options: &MysqlConnectOptions,
@@ -104,7 +104,7 @@ impl MysqlHost {
 
     /// Returns a target session that will be recorded in the job's fence. Only the same job can
     /// reuse it, and only for the same purpose.
-    pub async fn open_for_job(
+    pub(crate) async fn open_for_job(
         &self,
         job: &JobUid,
         purpose: SessionUse,
@@ -118,7 +118,7 @@ impl MysqlHost {
 
     /// Closes the pooled connections and opens a session that is not pooled, so that the current
     /// global privileges and server defaults apply.
-    pub async fn open_new(
+    pub(crate) async fn open_new(
         &self,
         role: Role,
         purpose: SessionUse,
@@ -162,7 +162,7 @@ impl MysqlHost {
     }
 
     /// Opens a new connection to the first host that qualifies, and configures it for `purpose`.
-    pub async fn connect_session<S: Connect>(
+    pub(crate) async fn connect_session<S: Connect>(
         &self,
         role: Role,
         purpose: SessionUse,
@@ -196,7 +196,7 @@ impl MysqlHost {
     }
 
     /// Makes one attempt to open a session that has no settings yet.
-    pub async fn connect_once<S: Connect>(
+    pub(crate) async fn connect_once<S: Connect>(
         &self,
         host: &MysqlConnectOptions,
         role: Role,
@@ -289,7 +289,7 @@ impl Connect for MysqlSession {
 
 /// Sets the session's variables for `purpose`, and returns the server's properties and identity. Fails
 /// if the job expects a different server.
-pub async fn apply_settings(
+pub(crate) async fn apply_settings(
     session: &mut dyn SqlSession,
     host: &MysqlHost,
     purpose: SessionUse,

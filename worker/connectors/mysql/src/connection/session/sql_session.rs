@@ -9,7 +9,7 @@ use super::{MysqlHost, MysqlServerInfo, TextRow};
 use crate::error::MysqlError;
 
 #[async_trait]
-pub trait SqlSession: Send {
+pub(crate) trait SqlSession: Send {
     /// Returns the endpoint, for work that needs a second connection.
     fn host(&self) -> &MysqlHost;
 

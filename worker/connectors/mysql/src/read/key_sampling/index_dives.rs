@@ -19,7 +19,7 @@ const REQUEST_BYTES: usize = 256 << 10;
 const SEGMENTS_AT_ONCE: usize = 512;
 
 /// The [`ProbedIndex`] of a MySQL table.
-pub struct IndexDives<'a> {
+pub(super) struct IndexDives<'a> {
     session: &'a mut MysqlSession,
     /// The table and its index hint.
     from: String,
@@ -32,7 +32,7 @@ pub struct IndexDives<'a> {
 }
 
 impl<'a> IndexDives<'a> {
-    pub fn new(
+    pub(super) fn new(
         session: &'a mut MysqlSession,
         table: &str,
         index: &str,
@@ -53,7 +53,7 @@ impl<'a> IndexDives<'a> {
     }
 
     /// Returns the whole index as one segment, or `None` if the table is empty.
-    pub async fn whole(&mut self) -> Result<Option<Segment<SampledKey>>> {
+    pub(super) async fn whole(&mut self) -> Result<Option<Segment<SampledKey>>> {
         let ends = ["", " DESC"].map(|direction| self.end_key_sql("TRUE", direction));
         let mut ends = self.query(&ends).await?;
         let (Some(first), Some(last)) = (self.parse_key(ends.next()), self.parse_key(ends.next()))

@@ -34,7 +34,7 @@ struct SplitIndex {
 
 /// Splits `table` into about `buckets` buckets. If the table has outgrown its statistics, its size
 /// estimates and the number of buckets grow accordingly.
-pub async fn sample_key_bounds(
+pub(crate) async fn sample_key_bounds(
     session: &mut MysqlSession,
     database: &str,
     table: &mut TableSchema,

@@ -28,7 +28,7 @@ const UUID_BYTE_ORDERS: [[usize; 16]; 2] = [
 
 /// A key that the server returned.
 #[derive(Clone, Debug, PartialEq)]
-pub struct SampledKey {
+pub(super) struct SampledKey {
     pub bound: KeyBound,
     /// Each value in the form that is interpolated: Unicode for text, hexadecimal for bytes.
     values: Vec<String>,
@@ -36,7 +36,7 @@ pub struct SampledKey {
 
 impl SampledKey {
     /// Returns the `SELECT` list that [`SampledKey::parse`] expects.
-    pub fn select_list(columns: &[Column]) -> String {
+    pub(crate) fn select_list(columns: &[Column]) -> String {
         let value = |column: &Column| match type_class(&column.native_type) {
             TypeClass::Text => format!("CONVERT({} USING utf8mb4)", quote_ident(&column.name)),
             _ => bound_expression(column),
@@ -48,7 +48,7 @@ impl SampledKey {
         list.collect::<Vec<_>>().join(", ")
     }
 
-    pub fn parse(columns: &[Column], row: &TextRow) -> Option<SampledKey> {
+    pub(super) fn parse(columns: &[Column], row: &TextRow) -> Option<SampledKey> {
         let (cells, values) = row.split_at_checked(columns.len())?;
         let literals = columns.iter().zip(cells);
         let literals = literals.map(|(column, cell)| Some(bound_literal(column, cell.as_ref()?)));
@@ -95,7 +95,7 @@ fn bound_literal(column: &Column, cell: &str) -> String {
 
 /// Returns key prefixes at which to probe a segment. They vary the first column in which its ends
 /// differ. The collation may ignore that difference, so each further attempt adds a column.
-pub fn probes(columns: &[Column], request: &CutRequest<SampledKey>) -> Vec<KeyBound> {
+pub(super) fn probes(columns: &[Column], request: &CutRequest<SampledKey>) -> Vec<KeyBound> {
     let (first, last) = (&request.segment.first, &request.segment.last);
     let differing = (0..columns.len()).filter(|at| first.bound.0[*at] != last.bound.0[*at]);
     let mut probes = Vec::new();
@@ -116,7 +116,7 @@ pub fn probes(columns: &[Column], request: &CutRequest<SampledKey>) -> Vec<KeyBo
 }
 
 /// Keeps at most `count` items, which divide the list into equal parts.
-pub fn thin_evenly<T: Clone>(items: Vec<T>, count: usize) -> Vec<T> {
+pub(crate) fn thin_evenly<T: Clone>(items: Vec<T>, count: usize) -> Vec<T> {
     if items.len() <= count {
         return items;
     }

@@ -21,7 +21,7 @@ const MEASURED_ROWS: u32 = 32;
 const TABLES_AT_ONCE: usize = 64;
 
 /// Raises the size estimates of the tables that are demonstrably larger.
-pub async fn correct_size_estimates(
+pub(crate) async fn correct_size_estimates(
     session: &mut MysqlSession,
     database: &str,
     tables: &mut [TableSchema],

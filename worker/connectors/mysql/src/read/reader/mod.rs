@@ -40,7 +40,7 @@ const BEGIN_COUNTED: [&str; 2] = [
 ];
 
 /// A [`SourceReader`] that streams key ranges of one table as row batches.
-pub struct MysqlReader {
+pub(crate) struct MysqlReader {
     pub(super) counts: NullCheck,
     /// The connection, or `None` after all rows have been read.
     link: Option<TextProtocolClient>,
@@ -94,7 +94,7 @@ impl MysqlReader {
     }
 
     /// Creates a reader for the rows that satisfy an SQL condition.
-    pub fn with_condition(
+    pub(crate) fn with_condition(
         link: TextProtocolClient,
         database: &str,
         request: &ReadRequest,
@@ -110,7 +110,7 @@ impl MysqlReader {
     }
 
     /// Connects to read all rows of a view, which the server aborts after `limit`.
-    pub async fn open_view(
+    pub(crate) async fn open_view(
         host: &MysqlHost,
         request: &ReadRequest,
         limit: Duration,
@@ -126,7 +126,7 @@ impl MysqlReader {
 
     /// Connects, takes the snapshot of a pinned read, and counts the rows of a counted read in the
     /// transaction that reads them.
-    pub async fn open(host: &MysqlHost, request: &ReadRequest) -> Result<MysqlReader> {
+    pub(crate) async fn open(host: &MysqlHost, request: &ReadRequest) -> Result<MysqlReader> {
         let link = TextProtocolClient::open(host).await?;
         let link = link.with_budget(request.room.clone());
         let mut reader = MysqlReader::new(link, &host.database, request)?;
@@ -153,7 +153,7 @@ impl MysqlReader {
     }
 
     /// Reads in the open transaction of `link`, in which the server counted `server_count` rows.
-    pub fn in_transaction(
+    pub(crate) fn in_transaction(
         link: TextProtocolClient,
         host: &MysqlHost,
         request: &ReadRequest,
@@ -168,13 +168,13 @@ impl MysqlReader {
     }
 
     /// Records that the server has ended the current query with an error.
-    pub fn mark_cancelled(&mut self) {
+    pub(crate) fn mark_cancelled(&mut self) {
         self.running = false;
     }
 
     /// Discards the remaining rows of the current query and returns the borrowed connection, or
     /// `None` if it failed.
-    pub async fn into_connection(mut self) -> Option<TextProtocolClient> {
+    pub(crate) async fn into_connection(mut self) -> Option<TextProtocolClient> {
         self.pending.clear();
         loop {
             match self.next().await {
@@ -201,7 +201,7 @@ fn silence_deadline_ms(request: &ReadRequest) -> u64 {
 
 /// Reads a small result into one batch, within the caller's session and transaction. `which` is the
 /// SQL after `WHERE`.
-pub async fn read_matching_rows(
+pub(crate) async fn read_matching_rows(
     session: &mut MysqlSession,
     database: &str,
     request: &ReadRequest,
@@ -358,7 +358,7 @@ fn range_queries(database: &str, request: &ReadRequest) -> Vec<String> {
 }
 
 /// Returns the SQL condition for one of a request's key ranges or hash classes.
-pub fn request_condition(request: &ReadRequest, range: &KeyRange) -> Option<String> {
+pub(crate) fn request_condition(request: &ReadRequest, range: &KeyRange) -> Option<String> {
     request.restrict(match request.key.row_hash() {
         Some(hash) => Some(hash_classes::class_condition(&hash, request, range)),
         None => range_condition(&request.key, range),
@@ -366,7 +366,7 @@ pub fn request_condition(request: &ReadRequest, range: &KeyRange) -> Option<Stri
 }
 
 /// Returns the SQL condition for `from <= key < until`, or `None` for an unbounded range.
-pub fn range_condition(key: &RangeKey, range: &KeyRange) -> Option<String> {
+pub(crate) fn range_condition(key: &RangeKey, range: &KeyRange) -> Option<String> {
     if let Some(condition) = slice_condition(key, range) {
         return Some(condition);
     }
@@ -388,7 +388,12 @@ pub fn range_condition(key: &RangeKey, range: &KeyRange) -> Option<String> {
 /// Returns a comparison of a key prefix with `bound`, expanded as
 /// `a >= x AND (a > x OR (a = x AND …))`. The server uses an index for this form, but not for
 /// `(a, b) >= (x, y)`.
-pub fn bound_condition(key: &[String], bound: &KeyBound, strict: &str, last: &str) -> String {
+pub(crate) fn bound_condition(
+    key: &[String],
+    bound: &KeyBound,
+    strict: &str,
+    last: &str,
+) -> String {
     let columns: Vec<String> = key.iter().map(|name| quote_ident(name)).collect();
     let parts: Vec<(&String, &String)> = columns.iter().zip(&bound.0).collect();
     let Some(((column, value), before)) = parts.split_last() else {

@@ -12,7 +12,7 @@ use crate::connection::quote::{quote_ident, table_name};
 use crate::connection::session::{MysqlHost, SessionUse, SqlSession};
 
 /// Counts the rows in the requested ranges, within the session's transaction if one is open.
-pub async fn count_on_session(
+pub(crate) async fn count_on_session(
     session: &mut dyn SqlSession,
     host: &MysqlHost,
     request: &ReadRequest,
@@ -28,7 +28,7 @@ pub async fn count_on_session(
 }
 
 /// Returns the server's row count if the request asks for it.
-pub async fn count_if_requested(
+pub(crate) async fn count_if_requested(
     session: &mut dyn SqlSession,
     host: &MysqlHost,
     request: &ReadRequest,
@@ -40,7 +40,7 @@ pub async fn count_if_requested(
 }
 
 /// Begins a transaction, counts the requested ranges and starts `select`, in one round trip.
-pub async fn count_and_start(
+pub(crate) async fn count_and_start(
     rows: &mut TextProtocolClient,
     host: &MysqlHost,
     request: &ReadRequest,
@@ -66,7 +66,7 @@ pub async fn count_and_start(
 
 /// Counts the whole table and the requested ranges in one statement, to check that the ranges cover
 /// every row.
-pub async fn count_coverage(host: &MysqlHost, request: &ReadRequest) -> Result<Coverage> {
+pub(crate) async fn count_coverage(host: &MysqlHost, request: &ReadRequest) -> Result<Coverage> {
     let sql = row_count::coverage_sql(&count_sql(host, request), &count_queries(host, request));
     let mut session = host.open(Role::Source, SessionUse::Read).await?;
     let result = session
@@ -111,7 +111,7 @@ fn table_counts_sql(host: &MysqlHost, requests: &[ReadRequest]) -> String {
 }
 
 /// Implements `Connector::count_with_nulls`.
-pub async fn count_tables(
+pub(crate) async fn count_tables(
     session: &mut dyn SqlSession,
     host: &MysqlHost,
     requests: &[ReadRequest],

@@ -10,7 +10,7 @@ use crate::connection::bulk_read_client::TextProtocolClient;
 use crate::connection::quote::text_literal;
 use crate::connection::session::{SqlSession, TextRow};
 
-pub const SHOW: &str = "SHOW WARNINGS LIMIT 64";
+pub(super) const SHOW: &str = "SHOW WARNINGS LIMIT 64";
 /// ER_WARN_ALLOWED_PACKET_OVERFLOWED: a string function has returned NULL.
 const PACKET_OVERFLOW: &str = "1301";
 /// Deprecations, remarks of the optimizer, key bounds such as zero dates, and text that cannot be
@@ -21,7 +21,11 @@ const HARMLESS: [&str; 8] = [
 
 /// Checks the result that has just ended. With `is_shown`, [`SHOW`] and COMMIT were sent with the
 /// query, because MySQL's COMMIT clears the warnings.
-pub async fn check(link: &mut TextProtocolClient, table: &TableRef, is_shown: bool) -> Result<()> {
+pub(super) async fn check(
+    link: &mut TextProtocolClient,
+    table: &TableRef,
+    is_shown: bool,
+) -> Result<()> {
     let has_warnings = link.has_warnings;
     if is_shown {
         link.read_response().await?;
@@ -37,7 +41,7 @@ pub async fn check(link: &mut TextProtocolClient, table: &TableRef, is_shown: bo
 }
 
 /// Checks the warnings of the session's last statement, which read `table`.
-pub async fn fetch_and_judge(session: &mut dyn SqlSession, table: &TableRef) -> Result<()> {
+pub(crate) async fn fetch_and_judge(session: &mut dyn SqlSession, table: &TableRef) -> Result<()> {
     let shown = session.query_rows(SHOW).await?;
     judge(session, table, &shown).await
 }

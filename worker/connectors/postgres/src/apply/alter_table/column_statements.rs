@@ -15,7 +15,7 @@ use crate::connection::version::Feature;
 use crate::ddl::normalize_type_name;
 use crate::load::copy_in::CopyInSpec;
 
-pub fn alter_columns(script: &mut Script, table: &AlteredTable<'_>) -> Result<()> {
+pub(crate) fn alter_columns(script: &mut Script, table: &AlteredTable<'_>) -> Result<()> {
     require_enum_columns(table)?;
     drop_and_rename(script, table);
     let (mut conversions, mut fallbacks) = (Vec::new(), Vec::new());

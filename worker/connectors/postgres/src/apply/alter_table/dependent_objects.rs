@@ -75,7 +75,7 @@ fn dependents_query(columns: &[ChangedColumn]) -> String {
 
 /// The dependents that the open transaction has dropped.
 #[derive(Default)]
-pub struct DroppedDependents {
+pub(super) struct DroppedDependents {
     objects: Vec<(DependentRow, SchemaObject)>,
     privileges: SavedPrivileges,
 }
@@ -98,7 +98,7 @@ fn is_planned_key(alteration: &SchemaAlteration, plans: &[TablePlan], row: &Depe
 
 /// Drops the dependents of `columns`. A foreign key of the job's `plans` is not restored, because the
 /// source has lost it with its column.
-pub async fn drop_dependents(
+pub(super) async fn drop_dependents(
     ddl: &mut DdlSession,
     alteration: &SchemaAlteration,
     columns: &[ChangedColumn],
@@ -145,7 +145,11 @@ pub async fn drop_dependents(
 
 impl DroppedDependents {
     /// Fails if an object does not fit the new definitions, unless the caller recreates it.
-    pub async fn restore(&self, ddl: &mut DdlSession, alteration: &SchemaAlteration) -> Result<()> {
+    pub(super) async fn restore(
+        &self,
+        ddl: &mut DdlSession,
+        alteration: &SchemaAlteration,
+    ) -> Result<()> {
         for (row, object) in &self.objects {
             let sql = format!(
                 "SAVEPOINT restored; {};\nRELEASE restored",

@@ -11,7 +11,7 @@ use crate::connection::quote::qualified;
 use crate::ddl::{DdlSession, sql_builder};
 
 #[derive(Deserialize)]
-pub struct ExistingTable {
+pub(super) struct ExistingTable {
     /// The position among the requested names.
     position: usize,
     pub oid: u32,
@@ -29,7 +29,7 @@ pub struct ExistingTable {
 }
 
 #[derive(Deserialize)]
-pub struct ExistingColumn {
+pub(super) struct ExistingColumn {
     pub name: String,
     pub number: i16,
     pub r#type: String,
@@ -44,7 +44,7 @@ pub struct ExistingColumn {
 }
 
 #[derive(Deserialize)]
-pub struct ExistingConstraint {
+pub(super) struct ExistingConstraint {
     pub name: String,
     /// `pg_constraint.contype`.
     pub kind: char,
@@ -52,12 +52,12 @@ pub struct ExistingConstraint {
 }
 
 impl ExistingTable {
-    pub fn column(&self, name: &str) -> Option<&ExistingColumn> {
+    pub(super) fn column(&self, name: &str) -> Option<&ExistingColumn> {
         self.columns.iter().find(|column| column.name == name)
     }
 
     /// Gives column types the names that they will have after `renames`.
-    pub fn rename_types(&mut self, renames: &[(String, String)]) {
+    pub(crate) fn rename_types(&mut self, renames: &[(String, String)]) {
         for column in &mut self.columns {
             let element = column.r#type.trim_end_matches("[]");
             if let Some((from, to)) = renames.iter().find(|(from, _)| from == element) {
@@ -67,7 +67,7 @@ impl ExistingTable {
     }
 
     /// Returns whether the table has a constraint with this name and one of the `kinds`.
-    pub fn has_constraint(&self, name: &str, kinds: &str) -> bool {
+    pub(crate) fn has_constraint(&self, name: &str, kinds: &str) -> bool {
         self.constraints
             .iter()
             .any(|it| it.name == name && kinds.contains(it.kind))
@@ -84,7 +84,7 @@ const COLUMNS_QUERY: &str = "SELECT a.attname AS name, a.attnum AS number, forma
      t.oid = a.atttypid WHERE a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped ORDER BY a.attnum";
 
 /// Reads those of `tables` that exist as relations of any kind, in one query.
-pub async fn read_tables(
+pub(super) async fn read_tables(
     ddl: &mut DdlSession,
     tables: BTreeSet<TableRef>,
 ) -> Result<BTreeMap<TableRef, ExistingTable>> {

@@ -35,7 +35,7 @@ use crate::ddl::{self, CreateOutcome, DdlSession, citext, sql_builder};
 
 /// Returns the statements of an alteration, and runs them unless `is_preview`. The result omits the
 /// statements that drop and restore dependent objects. `plans` lists all tables of the job.
-pub async fn alter_tables(
+pub(super) async fn alter_tables(
     ddl: &mut DdlSession,
     host: &PgEndpoint,
     (alteration, plans): (&SchemaAlteration, &[TablePlan]),
@@ -306,7 +306,7 @@ fn link_hierarchy(tables: &mut [AlteredTable<'_>]) {
 }
 
 /// Creates a new table with its indexes and foreign keys.
-pub async fn create_table(
+pub(super) async fn create_table(
     ddl: &mut DdlSession,
     plan: &TablePlan,
     tables: &[TablePlan],
@@ -330,7 +330,7 @@ pub async fn create_table(
 }
 
 /// Detaches a table partition or child table from its parents. Implements `TargetApplier::detach`.
-pub async fn detach_from_parents(
+pub(crate) async fn detach_from_parents(
     session: &mut PgSession,
     partition: &TableSchema,
     default_schema: &str,

@@ -10,14 +10,14 @@ use crate::ddl::column_sequences::{OwnedSequence, SYNTAX, planned_sequence, seri
 use crate::ddl::sql_builder;
 
 /// A table's native DDL, split into words.
-pub struct NativeDefinition<'a> {
+pub(super) struct NativeDefinition<'a> {
     plan: &'a TablePlan,
     statements: Vec<Vec<&'a str>>,
     /// The columns and constraints of CREATE TABLE.
     items: Vec<Vec<&'a str>>,
 }
 
-pub fn inside_parentheses(sql: &str) -> &str {
+pub(crate) fn inside_parentheses(sql: &str) -> &str {
     &sql[SYNTAX.parenthesized(sql).unwrap_or_default()]
 }
 
@@ -30,7 +30,7 @@ fn following<'b, 'a>(words: &'b [&'a str], keywords: &[&str]) -> Option<&'b [&'a
 }
 
 impl<'a> NativeDefinition<'a> {
-    pub fn new(plan: &'a TablePlan) -> Self {
+    pub(super) fn new(plan: &'a TablePlan) -> Self {
         let scripts = plan.target.native_ddl.iter().chain(&plan.target.native_key);
         let scripts = scripts.filter(|_| sql_builder::uses_native_ddl(plan));
         let statements = scripts.flat_map(|script| SYNTAX.split(script, ";\n"));
@@ -58,19 +58,19 @@ impl<'a> NativeDefinition<'a> {
         }
     }
 
-    pub fn is_native(&self) -> bool {
+    pub(super) fn is_native(&self) -> bool {
         !self.statements.is_empty()
     }
 
     /// Returns the words after `keywords` in the first statement that has them.
-    pub fn clause(&self, keywords: &[&str]) -> Option<&[&'a str]> {
+    pub(super) fn clause(&self, keywords: &[&str]) -> Option<&[&'a str]> {
         self.statements
             .iter()
             .find_map(|words| following(words, keywords))
     }
 
     /// Returns the words after `keywords` in a column's definition, or in a statement that sets them.
-    pub fn column_clause(&self, column: &str, keywords: &[&str]) -> Option<&[&'a str]> {
+    pub(crate) fn column_clause(&self, column: &str, keywords: &[&str]) -> Option<&[&'a str]> {
         let name = ident(column);
         let item = self.items.iter().find(|words| words[0] == name);
         let inline = item.and_then(|words| following(words, keywords));
@@ -78,7 +78,7 @@ impl<'a> NativeDefinition<'a> {
     }
 
     /// Returns the parenthesized attribute options of a column.
-    pub fn column_options(&self, column: &str) -> Option<&'a str> {
+    pub(crate) fn column_options(&self, column: &str) -> Option<&'a str> {
         let name = ident(column);
         let value = |words: &Vec<&'a str>| {
             following(words, &["COLUMN", &name, "SET"])?
@@ -91,7 +91,7 @@ impl<'a> NativeDefinition<'a> {
             .find(|value| value.starts_with('('))
     }
 
-    pub fn default_expression(&self, column: &Column) -> Option<String> {
+    pub(crate) fn default_expression(&self, column: &Column) -> Option<String> {
         let default = column.default.as_ref().filter(|_| {
             self.is_native() || !column.auto_increment || serial_default(column).is_some()
         })?;
@@ -107,14 +107,14 @@ impl<'a> NativeDefinition<'a> {
     }
 
     /// Returns the name that PostgreSQL 18 has for a column's NOT NULL constraint.
-    pub fn not_null_name(&self, column: &str) -> String {
+    pub(crate) fn not_null_name(&self, column: &str) -> String {
         match self.column_clause(column, &["CONSTRAINT"]) {
             Some([name, ..]) => SYNTAX.unquote(name),
             _ => format!("{}_{column}_not_null", self.plan.target.name),
         }
     }
 
-    pub fn sequence(&self, column: &Column) -> Option<OwnedSequence> {
+    pub(super) fn sequence(&self, column: &Column) -> Option<OwnedSequence> {
         let sequence = |name: &str, identity, options: &str| OwnedSequence {
             name: name.to_owned(),
             identity,
@@ -142,7 +142,7 @@ impl<'a> NativeDefinition<'a> {
         })
     }
 
-    pub fn check_clause(&self, check: &CheckConstraint) -> String {
+    pub(crate) fn check_clause(&self, check: &CheckConstraint) -> String {
         let name = ident(&check.name);
         let is_local = |words: &Vec<&str>| {
             words.starts_with(&["CONSTRAINT", &name]) && words.ends_with(&["NO", "INHERIT"])
@@ -155,7 +155,7 @@ impl<'a> NativeDefinition<'a> {
         check.clause(ident) + options
     }
 
-    pub fn primary_key_clause(&self) -> Option<String> {
+    pub(crate) fn primary_key_clause(&self) -> Option<String> {
         let all = self.items.iter().chain(&self.statements);
         let mut constraints = all.filter_map(|words| following(words, &["CONSTRAINT"]));
         let key = &self.plan.target.primary_key;
@@ -170,14 +170,14 @@ impl<'a> NativeDefinition<'a> {
     }
 
     /// Returns the word after `keyword` in CREATE TABLE.
-    pub fn table_option(&self, keyword: &str) -> Option<&'a str> {
+    pub(crate) fn table_option(&self, keyword: &str) -> Option<&'a str> {
         following(self.statements.first()?, &[keyword])?
             .first()
             .copied()
     }
 
     /// Returns the names of the parent tables as written in SQL, and the bounds of a table partition.
-    pub fn parents(&self) -> (Vec<String>, Option<String>) {
+    pub(super) fn parents(&self) -> (Vec<String>, Option<String>) {
         for words in &self.statements {
             if let [_, _, _, parent, "ATTACH", "PARTITION", _, bounds @ ..] = words.as_slice() {
                 return (vec![(*parent).to_owned()], Some(bounds.join(" ")));

@@ -28,7 +28,7 @@ const KINDS: [&str; 6] = [
 ];
 
 #[derive(Default)]
-pub struct RequiredObjects<'a> {
+pub(super) struct RequiredObjects<'a> {
     /// The statements that alter existing types.
     pub statements: Vec<String>,
     /// The old and new names of the types that they rename.
@@ -167,7 +167,10 @@ async fn is_unused(session: &mut PgSession, name: &str) -> Result<bool> {
 }
 
 impl<'a> RequiredObjects<'a> {
-    pub async fn read(session: &mut PgSession, alteration: &'a SchemaAlteration) -> Result<Self> {
+    pub(super) async fn read(
+        session: &mut PgSession,
+        alteration: &'a SchemaAlteration,
+    ) -> Result<Self> {
         let mut required = Self::default();
         // The names of an extension's types and functions are unknown.
         required.missing.extend(&alteration.objects);

@@ -18,7 +18,7 @@ use crate::ddl::column_sequences::serial_default;
 
 /// Each phase covers all tables, parents first, before the next one starts.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Phase {
+pub(super) enum Phase {
     RenameTables,
     DropForeignKeys,
     Detach,
@@ -37,7 +37,7 @@ pub enum Phase {
 }
 
 /// A column that is dropped or gets another type.
-pub struct ChangedColumn {
+pub(super) struct ChangedColumn {
     /// The position of its table in the alteration.
     pub table: usize,
     pub oid: u32,
@@ -46,7 +46,7 @@ pub struct ChangedColumn {
 }
 
 #[derive(Default)]
-pub struct Script {
+pub(super) struct Script {
     pub phases: BTreeMap<Phase, Vec<String>>,
     /// A replacement for [`Phase::ChangeTypes`] that discards the values that a sync restores.
     pub placeholder_conversions: Vec<String>,
@@ -58,22 +58,22 @@ pub struct Script {
 }
 
 impl Script {
-    pub fn push(&mut self, phase: Phase, statement: String) {
+    pub(super) fn push(&mut self, phase: Phase, statement: String) {
         self.phases.entry(phase).or_default().push(statement);
     }
 
     /// Alters a table together with its table partitions or child tables.
-    pub fn alter(&mut self, phase: Phase, table: &AlteredTable<'_>, action: &str) {
+    pub(super) fn alter(&mut self, phase: Phase, table: &AlteredTable<'_>, action: &str) {
         self.push(phase, format!("ALTER TABLE {} {action}", table.name()));
     }
 
-    pub fn alter_only(&mut self, phase: Phase, table: &AlteredTable<'_>, action: &str) {
+    pub(crate) fn alter_only(&mut self, phase: Phase, table: &AlteredTable<'_>, action: &str) {
         let sql = format!("ALTER TABLE ONLY {} {action}", table.name());
         self.push(phase, adapt_statement(&table.change.after.target, &sql));
     }
 
     /// Removes something that child tables may keep, but table partitions may not.
-    pub fn remove(&mut self, phase: Phase, table: &AlteredTable<'_>, action: &str) {
+    pub(super) fn remove(&mut self, phase: Phase, table: &AlteredTable<'_>, action: &str) {
         if table.existing.is_partitioned {
             self.alter(phase, table, action);
         } else {
@@ -81,7 +81,7 @@ impl Script {
         }
     }
 
-    pub fn rename_relation(&mut self, table: &AlteredTable<'_>, from: &str, to: &str) {
+    pub(crate) fn rename_relation(&mut self, table: &AlteredTable<'_>, from: &str, to: &str) {
         const NAME_BYTES_MAX: usize = 63;
         if from != to && to.len() <= NAME_BYTES_MAX {
             let relation = |name: &str| TableRef {
@@ -94,7 +94,7 @@ impl Script {
 }
 
 /// One table of an alteration, with its state on the target.
-pub struct AlteredTable<'a> {
+pub(super) struct AlteredTable<'a> {
     pub position: usize,
     pub change: &'a TableAlteration,
     pub existing: &'a ExistingTable,
@@ -114,12 +114,12 @@ pub struct AlteredTable<'a> {
 
 impl AlteredTable<'_> {
     /// Returns the table's new name, quoted and qualified.
-    pub fn name(&self) -> String {
+    pub(super) fn name(&self) -> String {
         self.qualify(&self.change.after.target.name)
     }
 
     /// Returns the qualified name of a relation in the table's new schema.
-    pub fn qualify(&self, name: &str) -> String {
+    pub(crate) fn qualify(&self, name: &str) -> String {
         qualified(
             self.host
                 .schema_of(self.change.after.target.schema.as_deref()),
@@ -127,14 +127,14 @@ impl AlteredTable<'_> {
         )
     }
 
-    pub fn existing_column(&self, column: &Column) -> Option<&ExistingColumn> {
+    pub(crate) fn existing_column(&self, column: &Column) -> Option<&ExistingColumn> {
         self.existing
             .column(self.pending.current_name(&column.name)?)
     }
 
     /// Returns whether a serial column is an identity on the target, and stays one. Version 0.1.0
     /// created such columns, and so does a table whose sequence another table has taken.
-    pub fn keeps_identity(&self, column: &Column) -> bool {
+    pub(crate) fn keeps_identity(&self, column: &Column) -> bool {
         let old = self.change.old_column(&column.name);
         let is_serial = old.and_then(serial_default).is_some() && serial_default(column).is_some();
         let existing = self.existing_column(column);
@@ -142,21 +142,21 @@ impl AlteredTable<'_> {
     }
 
     /// Returns whether the statement of an ancestor makes this change.
-    pub fn inherits(&self, change: &TableChange) -> bool {
+    pub(super) fn inherits(&self, change: &TableChange) -> bool {
         self.ancestors.iter().any(|ancestor| ancestor.has(change))
     }
 
     /// Returns whether the table stays attached to one of its `parents` throughout.
-    pub fn keeps_parent(&self, parent: &String) -> bool {
+    pub(crate) fn keeps_parent(&self, parent: &String) -> bool {
         let (parents, bounds) = self.after.parents();
         !self.is_reparented() || (parents.contains(parent) && bounds == self.existing.bounds)
     }
 
-    pub fn is_reparented(&self) -> bool {
+    pub(crate) fn is_reparented(&self) -> bool {
         self.after.is_native() && self.change.has(&TableChange::Partitioning)
     }
 
-    pub fn planned_object(&self, kind: &str, name: &str) -> Option<&SchemaObject> {
+    pub(crate) fn planned_object(&self, kind: &str, name: &str) -> Option<&SchemaObject> {
         self.objects
             .iter()
             .find(|object| object.kind == kind && object.name == name)

@@ -19,7 +19,7 @@ fn is_still_planned(table: &AlteredTable<'_>, old: Option<&Column>) -> bool {
 }
 
 /// Keeps a sequence that the source still has from being dropped with its column.
-pub fn release_sequence(
+pub(crate) fn release_sequence(
     script: &mut Script,
     table: &AlteredTable<'_>,
     old: Option<&Column>,
@@ -38,7 +38,7 @@ pub fn release_sequence(
 }
 
 /// Renames, redefines, removes or adds the sequence of a column.
-pub fn alter_sequence(script: &mut Script, table: &AlteredTable<'_>, column: &Column) {
+pub(crate) fn alter_sequence(script: &mut Script, table: &AlteredTable<'_>, column: &Column) {
     let (name, old) = (ident(&column.name), table.change.old_column(&column.name));
     let (existing, planned) = (table.existing_column(column), table.after.sequence(column));
     let is_changed = old.is_none()

@@ -14,7 +14,7 @@ use crate::connection::quote::{ident, quote_literal};
 use crate::ddl::column_sequences::SYNTAX;
 use crate::ddl::sql_builder;
 
-pub fn alter_table(script: &mut Script, table: &AlteredTable<'_>) -> Result<()> {
+pub(crate) fn alter_table(script: &mut Script, table: &AlteredTable<'_>) -> Result<()> {
     let change = table.change;
     change.require_alterable(false)?;
     let is_new = change
@@ -52,7 +52,7 @@ pub fn alter_table(script: &mut Script, table: &AlteredTable<'_>) -> Result<()> 
 }
 
 /// An empty comment removes the existing one.
-pub fn comment_literal(comment: &str) -> String {
+pub(crate) fn comment_literal(comment: &str) -> String {
     quote_literal(&comment.replace('\0', ""))
 }
 
@@ -269,7 +269,7 @@ fn alter_options(script: &mut Script, table: &AlteredTable<'_>) {
 }
 
 /// Returns the actions that replace one parenthesized list of options with another.
-pub fn option_actions(old: Option<&str>, new: Option<&str>) -> Vec<String> {
+pub(crate) fn option_actions(old: Option<&str>, new: Option<&str>) -> Vec<String> {
     if old == new {
         return Vec::new();
     }

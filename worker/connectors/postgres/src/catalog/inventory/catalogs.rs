@@ -1,7 +1,7 @@
 //! Classifies every system catalog, and every kind of object in the catalogs that hold several.
 
 /// How to list the objects of a catalog. The expressions refer to its row as `x`.
-pub struct Listing {
+pub(super) struct Listing {
     pub catalog: &'static str,
     /// The object's name in the form of `SchemaObject::name`.
     pub name: &'static str,
@@ -14,7 +14,7 @@ pub struct Listing {
 
 /// What contains an object, with the expression for the container's OID.
 #[derive(Clone, Copy)]
-pub enum Place {
+pub(super) enum Place {
     Database,
     Schema(&'static str),
     Relation(&'static str),
@@ -225,7 +225,7 @@ const UNLISTED: [&str; 5] = [
     "pg_depend pg_shdepend pg_statistic pg_statistic_ext_data",
 ];
 
-pub fn listings() -> impl Iterator<Item = Listing> {
+pub(crate) fn listings() -> impl Iterator<Item = Listing> {
     let uniform = UNIFORM.map(|(catalog, _, place, name)| Listing {
         catalog,
         name,
@@ -237,13 +237,13 @@ pub fn listings() -> impl Iterator<Item = Listing> {
 }
 
 /// Returns the names of all classified catalogs.
-pub fn names() -> impl Iterator<Item = &'static str> {
+pub(super) fn names() -> impl Iterator<Item = &'static str> {
     let unlisted = UNLISTED.into_iter().flat_map(str::split_whitespace);
     listings().map(|listing| listing.catalog).chain(unlisted)
 }
 
 /// Returns the kind of a listed object, or `None` if its code is unknown.
-pub fn kind(catalog: &str, code: &str) -> Option<&'static str> {
+pub(super) fn kind(catalog: &str, code: &str) -> Option<&'static str> {
     match MIXED.iter().find(|it| it.catalog == catalog) {
         Some(listing) => listing.kinds.iter().find(|it| it.0 == code).map(|it| it.1),
         None => UNIFORM.iter().find(|it| it.0 == catalog).map(|it| it.1),

@@ -17,11 +17,11 @@ use connector_base::{Result, Role};
 use crate::connection::session::{PgEndpoint, PgPurpose, TextRow};
 
 /// The note for a job without `--grants`.
-pub const PRIVILEGES_NOTE: &str =
+pub(crate) const PRIVILEGES_NOTE: &str =
     "roles, owners and privileges are not migrated: the target user owns all created objects";
 
 /// Implements `Connector::enumerate`.
-pub async fn enumerate(host: &PgEndpoint, spec: &JobSpec) -> Result<Vec<CatalogEntry>> {
+pub(crate) async fn enumerate(host: &PgEndpoint, spec: &JobSpec) -> Result<Vec<CatalogEntry>> {
     let mut session = host.open(Role::Source, PgPurpose::Read).await?;
     session.set_search_path(&[&host.schema]).await?;
     let mut rows = Vec::new();
@@ -108,7 +108,7 @@ fn classify_property(
 }
 
 /// Implements `Connector::locale`.
-pub async fn read_locale(host: &PgEndpoint) -> Result<Option<DatabaseLocale>> {
+pub(crate) async fn read_locale(host: &PgEndpoint) -> Result<Option<DatabaseLocale>> {
     const OPTIONS: [&str; 6] = [
         "ENCODING",
         "LC_COLLATE",

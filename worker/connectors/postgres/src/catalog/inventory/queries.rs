@@ -5,7 +5,7 @@ use crate::catalog::table_queries::{USER_SCHEMAS, is_chunk};
 use crate::connection::quote::quote_literal;
 
 /// The kinds in the queries below that inspection reads.
-pub const OBJECT_KINDS: [&str; 7] = [
+pub(crate) const OBJECT_KINDS: [&str; 7] = [
     "index",
     "large object",
     "security label",
@@ -43,8 +43,8 @@ const OBJECT_QUERIES: [&str; 7] = [
 ];
 
 /// An object query that only detects security labels, because the view that names them is slow.
-pub const ANY_LABEL: &str = "SELECT 'security label', '', 0, 0, 0 FROM pg_seclabel LIMIT 1";
-pub const NAMED_LABELS: &str = "SELECT 'security label', format('%I on %s %s', provider, objtype, \
+pub(crate) const ANY_LABEL: &str = "SELECT 'security label', '', 0, 0, 0 FROM pg_seclabel LIMIT 1";
+pub(crate) const NAMED_LABELS: &str = "SELECT 'security label', format('%I on %s %s', provider, objtype, \
     objname), classoid, objoid, CASE classoid WHEN 'pg_class'::regclass THEN objoid ELSE 0 END FROM \
     pg_seclabels WHERE objoid >= 16384 AND objtype NOT IN ('database', 'role', 'tablespace')";
 
@@ -99,7 +99,7 @@ const DATABASE_QUERIES: [&str; 8] = [
 ///
 /// `OFFSET 0` forces an index lookup for each entry. With the outdated statistics that follow the
 /// creation of many tables, a join may take quadratic time.
-pub fn entries_query(default_schema: &str, labels: &'static str) -> String {
+pub(crate) fn entries_query(default_schema: &str, labels: &'static str) -> String {
     let others = OBJECT_QUERIES.into_iter().chain([labels]).map(|sql| {
         format!(
             "SELECT kind::text, '', name::text, class::oid, id::oid, 0::oid, relation::oid FROM ({sql}) \

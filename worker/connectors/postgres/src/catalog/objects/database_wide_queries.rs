@@ -21,7 +21,7 @@ const MAPPING_NAME: &str = "format('%I on %I', x.usename, x.srvname)";
 const MAPPING_CLAUSE: &str = "format('FOR %I SERVER %I', x.usename, x.srvname)";
 const IS_USER_PUBLICATION: &str = "pubname !~ '^sterna_[0-9a-f]{32}$'";
 /// Only a superuser can read a subscription's connection string.
-pub const READABLE_SUBSCRIPTIONS: &str = "pg_subscription s WHERE current_setting('is_superuser')::bool \
+pub(crate) const READABLE_SUBSCRIPTIONS: &str = "pg_subscription s WHERE current_setting('is_superuser')::bool \
     AND s.subdbid = (SELECT oid FROM pg_database WHERE datname = current_database())";
 
 fn options_clause(array: &str, is_secret: &str) -> String {
@@ -33,7 +33,7 @@ fn options_clause(array: &str, is_secret: &str) -> String {
 }
 
 /// Returns the query for the title of each object with secrets, and the statement that sets them.
-pub fn secrets_query(with_subscriptions: bool) -> String {
+pub(crate) fn secrets_query(with_subscriptions: bool) -> String {
     let part = |title: &str, object: &str, from: &str, is_secret: &str| {
         format!(
             "SELECT {title}, format('ALTER %s OPTIONS (%s)', min({object}), string_agg(format('SET %I \
@@ -78,12 +78,12 @@ pub fn secrets_query(with_subscriptions: bool) -> String {
 }
 
 /// Returns the queries for the objects that views may read.
-pub fn foreign_data_queries() -> Vec<ObjectQuery> {
+pub(crate) fn foreign_data_queries() -> Vec<ObjectQuery> {
     vec![wrappers(), servers(), user_mappings(), foreign_tables()]
 }
 
 /// Returns the queries for the objects that follow all others.
-pub fn final_queries() -> Vec<ObjectQuery> {
+pub(crate) fn final_queries() -> Vec<ObjectQuery> {
     vec![
         security_labels(),
         publications(),

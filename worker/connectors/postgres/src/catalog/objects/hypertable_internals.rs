@@ -33,7 +33,7 @@ struct OmissionRow {
 
 /// Lists the extension's contents that are not migrated, and removes continuous aggregates and the
 /// objects of chunks from `objects`. Adds both kinds of relation to `excluded`.
-pub async fn omit_internals(
+pub(crate) async fn omit_internals(
     session: &mut PgSession,
     objects: &mut Vec<CatalogObject>,
     excluded: &mut Vec<u32>,

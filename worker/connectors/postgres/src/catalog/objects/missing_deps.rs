@@ -11,7 +11,7 @@ use crate::connection::session::PgSession;
 
 /// For each affected object or table OID, the server's description of one dependency that is not
 /// migrated.
-pub type MissingDependencies = BTreeMap<u32, String>;
+pub(crate) type MissingDependencies = BTreeMap<u32, String>;
 
 #[derive(Debug, Deserialize)]
 struct MissingDependencyRow {
@@ -20,7 +20,7 @@ struct MissingDependencyRow {
 }
 
 /// Finds all objects that depend, directly or indirectly, on the excluded tables.
-pub async fn find_missing_dependencies(
+pub(crate) async fn find_missing_dependencies(
     session: &mut PgSession,
     left_out: &[u32],
 ) -> Result<MissingDependencies> {
@@ -39,7 +39,7 @@ pub async fn find_missing_dependencies(
 }
 
 /// Returns, for each object OID, the tables on which the object depends directly or indirectly.
-pub async fn table_dependencies(session: &mut PgSession) -> Result<BTreeMap<u32, Vec<u32>>> {
+pub(crate) async fn table_dependencies(session: &mut PgSession) -> Result<BTreeMap<u32, Vec<u32>>> {
     #[derive(Deserialize)]
     struct TableDependencyRow {
         id: u32,

@@ -19,7 +19,7 @@ use connector_base::Result;
 use serde::Deserialize;
 
 use self::missing_deps::MissingDependencies;
-pub use self::post_data_queries::CREATE_POLICY;
+pub(crate) use self::post_data_queries::CREATE_POLICY;
 use self::pre_data_queries::ObjectQuery;
 use super::sequence_privileges::IS_READABLE;
 use super::table_queries::{CatalogQueries, USER_SCHEMAS, not_in_extension, query_as};
@@ -41,7 +41,7 @@ struct ObjectRow {
 
 /// A schema object with the OIDs of the relations on which it depends.
 #[derive(Debug)]
-pub struct CatalogObject {
+pub(crate) struct CatalogObject {
     pub object: SchemaObject,
     /// OID of the table or view to which the object belongs.
     relation: Option<u32>,
@@ -55,7 +55,7 @@ pub struct CatalogObject {
 
 impl CatalogObject {
     /// Returns the OID under which the object appears in `pg_depend`, or 0 if unknown.
-    pub fn oid(&self) -> u32 {
+    pub(crate) fn oid(&self) -> u32 {
         self.view_oid.unwrap_or(self.catalog_oid)
     }
 }
@@ -77,7 +77,7 @@ struct SequenceStateRow {
 
 /// Reads all non-table objects in approximate dependency order. Retries during creation resolve the
 /// remaining dependencies.
-pub async fn read_objects(session: &mut PgSession) -> Result<Vec<CatalogObject>> {
+pub(crate) async fn read_objects(session: &mut PgSession) -> Result<Vec<CatalogObject>> {
     let mut found = Vec::new();
     let mut groups = pre_data_queries::pre_data_queries();
     if let Some(items) = groups.last_mut() {
@@ -133,7 +133,7 @@ pub async fn read_objects(session: &mut PgSession) -> Result<Vec<CatalogObject>>
 }
 
 /// Implements `Connector::object_secrets`.
-pub async fn read_secrets(session: &mut PgSession) -> Result<BTreeMap<String, String>> {
+pub(crate) async fn read_secrets(session: &mut PgSession) -> Result<BTreeMap<String, String>> {
     let any = format!(
         "SELECT 1::text FROM {} LIMIT 1",
         database_wide_queries::READABLE_SUBSCRIPTIONS
@@ -165,7 +165,7 @@ async fn matching_prechecks<'a>(
 
 /// Reads enum types and sequence values, which change without a row event, in the same format as
 /// during inspection.
-pub async fn read_enums_and_sequences(session: &mut PgSession) -> Result<Vec<SchemaObject>> {
+pub(crate) async fn read_enums_and_sequences(session: &mut PgSession) -> Result<Vec<SchemaObject>> {
     let mut found = Vec::new();
     let queries = &mut CatalogQueries::new([pre_data_queries::enums_query(), sequences_query()]);
     read_into(&mut found, session, queries, ObjectStage::BeforeTables).await?;
@@ -282,7 +282,7 @@ fn sequence_value_object(sequence: &SequenceRow, value: &SequenceStateRow) -> Ca
 
 /// Sets [`SchemaObject::needs`] of each object to the names of the tables and views on which it
 /// depends.
-pub async fn record_dependencies(
+pub(crate) async fn record_dependencies(
     session: &mut PgSession,
     found: &mut [CatalogObject],
     tables: &[CatalogTable],
@@ -306,7 +306,7 @@ pub async fn record_dependencies(
 /// Removes the objects that depend on excluded tables, directly or through views, with a note for
 /// each. Objects with other unmigrated dependencies (`missing`) become optional, because the target
 /// may already have those dependencies.
-pub fn filter_by_dependencies(
+pub(crate) fn filter_by_dependencies(
     found: Vec<CatalogObject>,
     excluded: &[u32],
     missing: &MissingDependencies,
@@ -350,7 +350,7 @@ pub fn filter_by_dependencies(
 }
 
 /// Adds the notes about roles for a job without `--grants`.
-pub async fn add_role_notes(
+pub(crate) async fn add_role_notes(
     session: &mut PgSession,
     spec: &JobSpec,
     notes: &mut Notes,

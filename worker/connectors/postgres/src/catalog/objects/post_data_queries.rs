@@ -14,7 +14,7 @@ use crate::catalog::table_queries::{
 
 /// Returns the queries for objects that are created after the copy, in approximate dependency
 /// order.
-pub fn post_data_queries() -> Vec<ObjectQuery> {
+pub(crate) fn post_data_queries() -> Vec<ObjectQuery> {
     let index_query = |condition: &str, sql| ObjectQuery {
         precheck: format!("pg_index WHERE {condition}"),
         sql,
@@ -168,7 +168,7 @@ fn triggers_query() -> String {
 }
 
 /// The statement that creates the policy `p` of the table `c`.
-pub const CREATE_POLICY: &str = "format('CREATE POLICY %I ON %s AS %s FOR %s TO %s%s%s', p.polname, \
+pub(crate) const CREATE_POLICY: &str = "format('CREATE POLICY %I ON %s AS %s FOR %s TO %s%s%s', p.polname, \
          c.oid::regclass, CASE WHEN p.polpermissive THEN 'PERMISSIVE' ELSE 'RESTRICTIVE' END, CASE \
          p.polcmd WHEN 'r' THEN 'SELECT' WHEN 'a' THEN 'INSERT' WHEN 'w' THEN 'UPDATE' WHEN 'd' \
          THEN 'DELETE' ELSE 'ALL' END, (SELECT string_agg(CASE WHEN o = 0 THEN 'PUBLIC' ELSE \

@@ -9,7 +9,7 @@ use crate::catalog::table_queries::{USER_SCHEMAS, not_in_extension};
 
 /// Returns an SQL expression that removes the schema name after the prefix `start` from a DDL
 /// statement, if it is the default schema.
-pub fn strip_default_schema(text: &str, start: &str, schema: &str) -> String {
+pub(crate) fn strip_default_schema(text: &str, start: &str, schema: &str) -> String {
     let prefix = format!("'{start}' || quote_ident({schema}) || '.'");
     format!(
         "CASE WHEN {schema} = current_schema() AND starts_with({text}, {prefix}) THEN '{start}' || \
@@ -19,7 +19,7 @@ pub fn strip_default_schema(text: &str, start: &str, schema: &str) -> String {
 
 /// Returns an SQL expression for an object's COMMENT ON statement, which is NULL if the object has
 /// no comment.
-pub fn comment_sql(on: &str, name: &str, description: &str) -> String {
+pub(crate) fn comment_sql(on: &str, name: &str, description: &str) -> String {
     format!(
         "CASE WHEN {description} IS NOT NULL THEN format('COMMENT ON {on} %s IS %L', {name}, \
          {description}) END"
@@ -27,7 +27,7 @@ pub fn comment_sql(on: &str, name: &str, description: &str) -> String {
 }
 
 /// Returns the standard select list of a schema object query.
-pub fn select_list(
+pub(crate) fn select_list(
     kind: &str,
     name: &str,
     relation: &str,
@@ -45,13 +45,13 @@ pub fn select_list(
     )
 }
 
-pub fn user_object_filter(class: &str, alias: &str, namespace: &str) -> String {
+pub(crate) fn user_object_filter(class: &str, alias: &str, namespace: &str) -> String {
     let own = not_in_extension(class, &format!("{alias}.oid"));
     format!("JOIN pg_namespace n ON n.oid = {alias}.{namespace} WHERE {USER_SCHEMAS} AND {own}")
 }
 
 /// Returns the name of the object whose columns start with `prefix`, without the default schema.
-pub fn local_name(prefix: &str) -> String {
+pub(crate) fn local_name(prefix: &str) -> String {
     format!(
         "concat(nullif({prefix}namespace::regnamespace::text, quote_ident(current_schema())) || \
          '.', quote_ident({prefix}name))"
@@ -59,7 +59,7 @@ pub fn local_name(prefix: &str) -> String {
 }
 
 /// Returns a list of expressions: each label followed by its function, or NULL if there is none.
-pub fn function_options(options: &[(&str, &str)]) -> String {
+pub(crate) fn function_options(options: &[(&str, &str)]) -> String {
     let option =
         |(label, column): &(&str, &str)| format!("'{label} ' || nullif({column}::oid, 0)::regproc");
     Vec::from_iter(options.iter().map(option)).join(", ")
@@ -67,7 +67,7 @@ pub fn function_options(options: &[(&str, &str)]) -> String {
 
 /// Returns the statements that create the shell of the type `oid` and the user's `functions` that
 /// its definition names, which in turn name the type. NULL if there are no such functions.
-pub fn shell_type_sql(oid: &str, functions: &str) -> String {
+pub(crate) fn shell_type_sql(oid: &str, functions: &str) -> String {
     format!(
         "(SELECT 'CREATE TYPE ' || format_type({oid}, NULL) || string_agg(E';\\n' || {}, '' ORDER BY \
          f.proname) FROM pg_proc f JOIN pg_namespace fn ON fn.oid = f.pronamespace WHERE f.oid >= \
@@ -82,7 +82,7 @@ pub fn shell_type_sql(oid: &str, functions: &str) -> String {
 
 /// A schema object query with a cheap precheck. Planning one such query takes the server longer
 /// than running all prechecks, so queries that cannot return rows are skipped.
-pub struct ObjectQuery {
+pub(super) struct ObjectQuery {
     /// A catalog name with an optional WHERE clause that matches a row whenever the full query
     /// would return one.
     pub precheck: String,
@@ -91,13 +91,13 @@ pub struct ObjectQuery {
 
 impl ObjectQuery {
     /// Creates a query that runs only if `catalogue` contains a user-created object.
-    pub fn new(catalogue: &str, sql: String) -> ObjectQuery {
+    pub(super) fn new(catalogue: &str, sql: String) -> ObjectQuery {
         ObjectQuery::filtered(catalogue, "true", sql)
     }
 
     /// Creates a query that runs only if `catalogue` contains a user-created object that meets
     /// `condition`.
-    pub fn filtered(catalogue: &str, condition: &str, sql: String) -> ObjectQuery {
+    pub(super) fn filtered(catalogue: &str, condition: &str, sql: String) -> ObjectQuery {
         let if_any = format!("{catalogue} WHERE oid >= {FIRST_USER_OID} AND {condition}");
         ObjectQuery {
             precheck: if_any,
@@ -107,11 +107,11 @@ impl ObjectQuery {
 }
 
 /// The lowest OID that the server assigns to user-created objects.
-pub const FIRST_USER_OID: u32 = 16_384;
+pub(crate) const FIRST_USER_OID: u32 = 16_384;
 
 /// Returns the queries for objects on which tables may depend, as groups in creation order. Within
 /// a group, objects are created in OID order, as they were on the source.
-pub fn pre_data_queries() -> Vec<Vec<ObjectQuery>> {
+pub(crate) fn pre_data_queries() -> Vec<Vec<ObjectQuery>> {
     let [enums, composites, ranges] = type_queries();
     let definitions = vec![
         ObjectQuery::filtered("pg_type", "typtype = 'e'", enums),
@@ -246,7 +246,7 @@ fn collations_query() -> String {
     )
 }
 
-pub fn enums_query() -> String {
+pub(crate) fn enums_query() -> String {
     let [enums, ..] = type_queries();
     enums
 }
@@ -434,7 +434,7 @@ fn aggregates_query() -> String {
 
 /// Returns the query for user-defined operators, except shell operators that are only named as a
 /// commutator or negator.
-pub fn operators_query() -> String {
+pub(crate) fn operators_query() -> String {
     let name = "x.oid::regoperator::text";
     let part = |word: &str, column: &str, text: &str| {
         format!("CASE WHEN x.{column}::oid <> 0 THEN '{word} = ' || {text} END")
@@ -469,7 +469,7 @@ pub fn operators_query() -> String {
 }
 
 /// Returns the query for user-defined casts, except those that are created with a range type.
-pub fn casts_query() -> String {
+pub(crate) fn casts_query() -> String {
     let name =
         "format('(%s AS %s)', format_type(x.castsource, NULL), format_type(x.casttarget, NULL))";
     let create = format!(

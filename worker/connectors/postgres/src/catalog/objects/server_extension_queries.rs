@@ -9,7 +9,7 @@ use crate::catalog::table_queries::{USER_SCHEMAS, not_in_extension};
 
 /// A kind of object whose statements have the form `VERB keyword name`. The SQL expressions refer
 /// to the catalog's row as `x`.
-pub struct ObjectKind<'a> {
+pub(super) struct ObjectKind<'a> {
     pub kind: &'a str,
     pub catalog: &'a str,
     pub name: &'a str,
@@ -18,7 +18,7 @@ pub struct ObjectKind<'a> {
 
 impl ObjectKind<'_> {
     /// Returns the query that creates an object by `statements`, followed by its comment.
-    pub fn query(&self, statements: &[&str]) -> ObjectQuery {
+    pub(super) fn query(&self, statements: &[&str]) -> ObjectQuery {
         let ObjectKind {
             kind,
             catalog,
@@ -43,16 +43,16 @@ impl ObjectKind<'_> {
     }
 
     /// Like [`Self::query`], but skipped unless a row of the catalog meets `precheck`.
-    pub fn filtered(&self, precheck: &str, statements: &[&str]) -> ObjectQuery {
+    pub(super) fn filtered(&self, precheck: &str, statements: &[&str]) -> ObjectQuery {
         ObjectQuery::filtered(self.catalog, precheck, self.query(statements).sql)
     }
 }
 
-pub fn in_user_schema(prefix: &str) -> String {
+pub(crate) fn in_user_schema(prefix: &str) -> String {
     format!("{prefix}namespace IN (SELECT n.oid FROM pg_namespace n WHERE {USER_SCHEMAS})")
 }
 
-pub fn queries() -> Vec<ObjectQuery> {
+pub(super) fn queries() -> Vec<ObjectQuery> {
     vec![
         languages(),
         access_methods(),
@@ -220,7 +220,7 @@ fn transforms() -> ObjectQuery {
 }
 
 /// Returns the queries for text search parsers and templates.
-pub fn text_search_queries() -> Vec<ObjectQuery> {
+pub(crate) fn text_search_queries() -> Vec<ObjectQuery> {
     let query = |kind: &str, catalog: &str, prefix: &str, functions: String| {
         let (keyword, name) = (kind.to_uppercase(), local_name(prefix));
         let create =

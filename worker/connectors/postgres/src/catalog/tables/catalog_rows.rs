@@ -4,7 +4,7 @@ use serde::Deserialize;
 
 /// A catalog row that describes a table.
 #[derive(Debug, Deserialize)]
-pub struct RelationRow {
+pub(crate) struct RelationRow {
     pub oid: u32,
     pub schema: String,
     pub name: String,
@@ -30,7 +30,7 @@ pub struct RelationRow {
 
 /// A catalog row that describes a column.
 #[derive(Debug, Deserialize)]
-pub struct ColumnRow {
+pub(crate) struct ColumnRow {
     pub relation: u32,
     pub name: String,
     pub r#type: String,
@@ -70,14 +70,14 @@ pub struct ColumnRow {
 }
 
 impl ColumnRow {
-    pub fn is_money(&self) -> bool {
+    pub(crate) fn is_money(&self) -> bool {
         self.builtin && self.base_name == "money"
     }
 }
 
 /// A catalog row that describes a primary key, CHECK constraint or foreign key.
 #[derive(Debug, Deserialize)]
-pub struct ConstraintRow {
+pub(crate) struct ConstraintRow {
     pub relation: u32,
     pub name: String,
     /// The constraint type (`contype`): `p` primary key, `c` check or `f` foreign key.
@@ -96,7 +96,7 @@ pub struct ConstraintRow {
 
 impl ConstraintRow {
     /// Returns the qualified name of the constraint's index, which is in the table's schema.
-    pub fn index_sql(&self, relation: &RelationRow) -> String {
+    pub(crate) fn index_sql(&self, relation: &RelationRow) -> String {
         crate::connection::quote::qualified(&relation.schema, &self.name)
     }
 }

@@ -28,7 +28,7 @@ use crate::connection::session::PgSession;
 const TABLES_PER_COLUMN_QUERY: usize = 500;
 /// Separator in native DDL between CREATE INDEX and the statement that attaches the index to its
 /// parent index.
-pub const ATTACH_SEPARATOR: &str = ";\n/* once both are there */ ";
+pub(crate) const ATTACH_SEPARATOR: &str = ";\n/* once both are there */ ";
 
 #[derive(Debug, Deserialize)]
 struct IndexRow {
@@ -66,7 +66,7 @@ struct SequenceNextRow {
 
 /// A table definition with its OID.
 #[derive(Debug)]
-pub struct CatalogTable {
+pub(crate) struct CatalogTable {
     pub oid: u32,
     /// True for an unlogged table, whose changes are not written to the WAL.
     pub unlogged: bool,
@@ -86,7 +86,7 @@ fn definition_queries() -> CatalogQueries {
 
 /// Reads all user tables. Set `flatten` for a copy to another engine, where a partitioned table is
 /// one table whose size estimates include all its partitions.
-pub async fn read_tables(
+pub(crate) async fn read_tables(
     session: &mut PgSession,
     default_schema: &str,
     flatten: bool,
@@ -256,7 +256,7 @@ fn migration_notes(
 }
 
 /// Returns the number of fractional digits of `money` under the database's `lc_monetary`.
-pub async fn read_money_scale(session: &mut PgSession) -> Result<u8> {
+pub(crate) async fn read_money_scale(session: &mut PgSession) -> Result<u8> {
     session.run("RESET lc_monetary").await?;
     let digits = session
         .scalar("SELECT scale('0'::money::numeric)::text")
@@ -337,7 +337,10 @@ fn increment_note(column: &ColumnRow, names: &BTreeMap<u32, String>) -> Option<S
 }
 
 /// Reads the columns of one table. Returns an empty list if the table does not exist.
-pub async fn read_columns(session: &mut PgSession, relation: &str) -> Result<Vec<ColumnRow>> {
+pub(crate) async fn read_columns(
+    session: &mut PgSession,
+    relation: &str,
+) -> Result<Vec<ColumnRow>> {
     let relation = format!(
         "to_regclass({})",
         crate::connection::quote::quote_literal(relation)
@@ -346,7 +349,7 @@ pub async fn read_columns(session: &mut PgSession, relation: &str) -> Result<Vec
 }
 
 /// Reads the columns of several tables in one query, and returns them by OID.
-pub async fn read_columns_by_oid(
+pub(crate) async fn read_columns_by_oid(
     session: &mut PgSession,
     oids: &[u32],
 ) -> Result<BTreeMap<u32, Vec<ColumnRow>>> {
@@ -360,7 +363,7 @@ pub async fn read_columns_by_oid(
 
 /// Reads the next value of each table's first serial or identity column. Implements
 /// `Connector::next_values`.
-pub async fn read_next_values(
+pub(crate) async fn read_next_values(
     session: &mut PgSession,
     relations: &[String],
 ) -> Result<Vec<Option<u64>>> {

@@ -9,7 +9,7 @@ use crate::connection::quote::{ident, quote_literal};
 use crate::connection::version::{Feature, ServerVersion};
 
 /// The catalog rows from which one table's DDL is built.
-pub struct TableCatalogRows<'a> {
+pub(super) struct TableCatalogRows<'a> {
     pub relation: &'a RelationRow,
     pub columns: &'a [ColumnRow],
     pub constraints: &'a [ConstraintRow],
@@ -21,7 +21,7 @@ pub struct TableCatalogRows<'a> {
 /// Returns the DDL that adds the primary key after the load, which is faster than loading with it.
 /// Returns `None` for partitioned tables, table partitions and child tables, whose keys are
 /// interdependent and are created with the table.
-pub fn native_primary_key(parts: &TableCatalogRows<'_>) -> Option<String> {
+pub(crate) fn native_primary_key(parts: &TableCatalogRows<'_>) -> Option<String> {
     let key = parts.constraints.iter().find(|c| c.r#type == "p")?;
     if !is_standalone(parts) {
         return None;
@@ -48,7 +48,7 @@ fn key_options(parts: &TableCatalogRows<'_>) -> Option<String> {
 }
 
 /// Returns CREATE TABLE and the related statements that must run before the table is loaded.
-pub fn native_create_table(parts: &TableCatalogRows<'_>) -> String {
+pub(crate) fn native_create_table(parts: &TableCatalogRows<'_>) -> String {
     let relation = parts.relation;
     let inherits = !relation.partition && !parts.parents.is_empty();
     let mut items: Vec<String> = parts
@@ -93,7 +93,7 @@ pub fn native_create_table(parts: &TableCatalogRows<'_>) -> String {
 
 /// Returns whether a foreign key is enforced, and adds a note if it is not. PostgreSQL 18 allows
 /// NOT ENFORCED keys; another engine would enforce them and reject the application's writes.
-pub fn is_enforced(key: &ForeignKey, table: &str, notes: &mut Vec<String>) -> bool {
+pub(super) fn is_enforced(key: &ForeignKey, table: &str, notes: &mut Vec<String>) -> bool {
     let definition = key.native.as_deref().unwrap_or_default();
     let enforced = !definition.ends_with(" NOT ENFORCED");
     if !enforced {

@@ -30,7 +30,7 @@ struct PgValueFormat {
 }
 
 /// Returns the value format converter for a column. `objects` supplies the definitions of domains.
-pub fn column_format(column: &Column, objects: &[SchemaObject]) -> Box<dyn ValueFormat> {
+pub(crate) fn column_format(column: &Column, objects: &[SchemaObject]) -> Box<dyn ValueFormat> {
     let base = base_type_name(&column.native_type, objects);
     let form = CellForm::Canonical;
     let money_digits = match &column.canonical {

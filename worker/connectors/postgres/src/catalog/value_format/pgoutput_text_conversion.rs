@@ -15,7 +15,7 @@ use crate::connection::copy_format::text_copy::{CopyField, decode_cell, escape};
 
 /// The conversion applied to the text output of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TextConversion {
+pub(crate) enum TextConversion {
     /// Adds the backslash escapes of COPY.
     Escaped,
     Plain,
@@ -41,7 +41,7 @@ pub enum TextConversion {
 /// Selects the conversion that makes a column's text output match the table reader's. The base type
 /// is the name of the built-in type with domains resolved, and the last argument is the database's
 /// scale for money. The error describes an unsupported type.
-pub fn select_conversion(
+pub(crate) fn select_conversion(
     column: &Column,
     canonical: &CanonicalType,
     form: CellForm,
@@ -93,7 +93,7 @@ pub fn select_conversion(
 }
 
 /// Converts the text output of a value and appends the result to `batch`.
-pub fn push_converted(
+pub(crate) fn push_converted(
     table: &str,
     column: &str,
     render: TextConversion,
@@ -149,14 +149,14 @@ pub fn push_converted(
     Ok(())
 }
 
-pub fn trim_padding(text: &[u8]) -> &[u8] {
+pub(crate) fn trim_padding(text: &[u8]) -> &[u8] {
     let end = text.iter().rposition(|byte| *byte != b' ');
     &text[..end.map_or(0, |last| last + 1)]
 }
 
 /// Appends a timestamp such as `2024-01-01 00:00:00+00 BC` without its UTC offset. `infinity` has
 /// no offset and is unchanged.
-pub fn strip_utc_offset(text: &[u8], out: &mut Vec<u8>) {
+pub(crate) fn strip_utc_offset(text: &[u8], out: &mut Vec<u8>) {
     match text.windows(3).rposition(|part| part == b"+00") {
         Some(at) => {
             out.extend_from_slice(&text[..at]);
@@ -168,7 +168,7 @@ pub fn strip_utc_offset(text: &[u8], out: &mut Vec<u8>) {
 
 /// Converts money text such as `-$1,234.50` to a decimal, for a database whose currency has
 /// `digits` fractional digits.
-pub fn parse_money(text: &[u8], digits: u8) -> Option<String> {
+pub(crate) fn parse_money(text: &[u8], digits: u8) -> Option<String> {
     let negative = text.first() == Some(&b'-');
     let number: String = text
         .iter()
@@ -211,7 +211,7 @@ fn format_double(value: f64) -> String {
 
 /// Turns a converted value from the reader or the stream back into an SQL literal of its column's
 /// type.
-pub fn to_sql_literal(render: TextConversion, width: Option<usize>, cell: &[u8]) -> String {
+pub(crate) fn to_sql_literal(render: TextConversion, width: Option<usize>, cell: &[u8]) -> String {
     let text =
         |bytes: &[u8]| crate::connection::quote::quote_literal(&String::from_utf8_lossy(bytes));
     match render {

@@ -26,7 +26,7 @@ struct ListedPrimary {
 }
 
 /// Implements `CdcSource::ensure_not_superseded`. A URL with a single host costs no query.
-pub async fn ensure_not_superseded(host: &PgEndpoint) -> Result<()> {
+pub(crate) async fn ensure_not_superseded(host: &PgEndpoint) -> Result<()> {
     match host.options.all() {
         [_] => Ok(()),
         _ => Box::pin(compare_timelines(host)).await,
@@ -81,10 +81,10 @@ async fn probe(host: PgEndpoint) -> Result<Option<ListedPrimary>> {
 }
 
 /// Polls the listed hosts beside a stream, so that a silent host causes no lag. Stops when dropped.
-pub struct PromotionWatch(JoinSet<Error>);
+pub(crate) struct PromotionWatch(JoinSet<Error>);
 
 impl PromotionWatch {
-    pub fn start(host: &PgEndpoint) -> PromotionWatch {
+    pub(crate) fn start(host: &PgEndpoint) -> PromotionWatch {
         let mut task = JoinSet::new();
         if host.options.all().len() > 1 {
             task.spawn(wait_for_promotion(host.clone()));
@@ -93,7 +93,7 @@ impl PromotionWatch {
     }
 
     /// Fails if a poll has found a promoted host.
-    pub fn check(&mut self) -> Result<()> {
+    pub(crate) fn check(&mut self) -> Result<()> {
         match self.0.try_join_next() {
             None => Ok(()),
             Some(Ok(error)) => Err(error),

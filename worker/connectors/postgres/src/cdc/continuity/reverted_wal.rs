@@ -23,7 +23,7 @@ use crate::error::PgError;
 const LIVENESS_CHECK_AFTER: Duration = Duration::from_secs(30);
 
 /// Implements `CdcSource::continuous_for_ms`.
-pub async fn uptime_ms(host: &PgEndpoint) -> Result<Option<u64>> {
+pub(crate) async fn uptime_ms(host: &PgEndpoint) -> Result<Option<u64>> {
     let mut session = host.open(Role::Source, PgPurpose::Read).await?;
     let sql = "SELECT (extract(epoch FROM pg_catalog.now() - pg_catalog.pg_postmaster_start_time()) \
                * 1000)::int8::text";
@@ -33,7 +33,7 @@ pub async fn uptime_ms(host: &PgEndpoint) -> Result<Option<u64>> {
 
 /// Fails with [`Code::SourceOther`] unless the server has the history that led to `after`. Returns the
 /// mark for later positions. Must precede any connection that confirms `after` to the slot.
-pub async fn prove_history(
+pub(crate) async fn prove_history(
     host: &PgEndpoint,
     session: &mut PgSession,
     identity: &SlotIdentity,

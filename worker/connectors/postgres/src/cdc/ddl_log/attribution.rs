@@ -13,7 +13,7 @@ use super::catalog_rows::{CatalogRow, CurrentCatalog, RowRole};
 use crate::cdc::position::lsn_position;
 
 /// The kinds of objects whose drop deletes a row of each catalog.
-pub const OBJECT_KINDS: &[(Catalog, &[&str])] = &[
+pub(crate) const OBJECT_KINDS: &[(Catalog, &[&str])] = &[
     (Catalog::Type, &["type", "domain"]),
     (Catalog::Enum, &["type"]),
     (Catalog::Constraint, &["check"]),
@@ -48,7 +48,7 @@ struct Attribution<'a> {
 }
 
 /// Returns the commits of `history` up to `end`. `tables` has the identities at its start.
-pub fn attribute(
+pub(crate) fn attribute(
     catalog: &CurrentCatalog,
     history: &CatalogHistory,
     tables: &BTreeMap<String, TableHistory>,

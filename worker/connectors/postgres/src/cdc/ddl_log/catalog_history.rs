@@ -21,12 +21,12 @@ const RELATION_MESSAGE: u8 = 0xfe;
 const ITEMS_MAX: usize = 1_000_000;
 
 /// The catalogs that hold definitions. A change of `pg_attrdef` also writes `pg_attribute`.
-pub const CATALOGS: &str = "class attribute type enum index constraint description sequence rewrite \
+pub(crate) const CATALOGS: &str = "class attribute type enum index constraint description sequence rewrite \
     proc trigger policy namespace extension statistic_ext";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Catalog {
+pub(super) enum Catalog {
     Class,
     Attribute,
     Type,
@@ -47,11 +47,11 @@ pub enum Catalog {
 /// The catalog, block and offset of a row.
 type RowAddress = (Catalog, u32, u16);
 /// An address and the `xmin` of the row version there.
-pub type RowVersion = (RowAddress, u32);
+pub(super) type RowVersion = (RowAddress, u32);
 
 /// A transaction that wrote catalog rows.
 #[derive(Default)]
-pub struct Commit {
+pub(super) struct Commit {
     pub at: Millis,
     pub catalogs: BTreeSet<Catalog>,
     /// The relations that the transaction altered, among others.
@@ -61,7 +61,7 @@ pub struct Commit {
 }
 
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct RowHistory {
+pub(super) struct RowHistory {
     /// The end LSNs of the commits that wrote or deleted the row, in order.
     pub commits: Vec<u64>,
     /// Whether the first commit created the row.
@@ -71,7 +71,7 @@ pub struct RowHistory {
 }
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct NewRelation {
+pub(super) struct NewRelation {
     pub schema: u32,
     pub name: String,
     pub is_table: bool,
@@ -79,7 +79,7 @@ pub struct NewRelation {
 }
 
 #[derive(Default)]
-pub struct CatalogHistory {
+pub(super) struct CatalogHistory {
     pub commits: BTreeMap<u64, Commit>,
     /// The history of each requested row version. It has no commits if the version is older.
     pub current: BTreeMap<RowVersion, RowHistory>,
@@ -101,7 +101,7 @@ struct RowWrite {
 }
 
 #[derive(Default)]
-pub struct HistoryBuilder {
+pub(super) struct HistoryBuilder {
     pub history: CatalogHistory,
     database: u32,
     /// The server's major version.
@@ -116,7 +116,7 @@ pub struct HistoryBuilder {
 }
 
 impl HistoryBuilder {
-    pub fn new(database: u32, version: u32, files: &[(u32, Catalog)], start: u64) -> Self {
+    pub(super) fn new(database: u32, version: u32, files: &[(u32, Catalog)], start: u64) -> Self {
         Self {
             database,
             version,
@@ -127,7 +127,7 @@ impl HistoryBuilder {
     }
 
     /// Returns `None` if the record, which ends at `lsn`, is malformed or exceeds [`ITEMS_MAX`].
-    pub fn add_record(&mut self, record: &[u8], lsn: u64) -> Option<()> {
+    pub(crate) fn add_record(&mut self, record: &[u8], lsn: u64) -> Option<()> {
         let (xid, info) = (u32_at(record, 4)?, record[16]);
         match (record[17], info & 0x70) {
             // NEW_CID

@@ -18,7 +18,7 @@ const TYPED_COLUMNS: &str = "JOIN pg_type u ON t.oid IN (u.oid, u.typelem, u.typ
 
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum RowRole {
+pub(super) enum RowRole {
     /// A system column, which is written when its table is created.
     Creation,
     /// A row type, which is renamed with its table.
@@ -34,7 +34,7 @@ pub enum RowRole {
 }
 
 #[derive(Deserialize)]
-pub struct CatalogRow {
+pub(super) struct CatalogRow {
     pub catalog: Catalog,
     block: u32,
     item: u16,
@@ -46,12 +46,12 @@ pub struct CatalogRow {
 }
 
 impl CatalogRow {
-    pub fn version(&self) -> RowVersion {
+    pub(super) fn version(&self) -> RowVersion {
         ((self.catalog, self.block, self.item), self.xid)
     }
 }
 
-pub struct CurrentCatalog {
+pub(super) struct CurrentCatalog {
     pub rows: Vec<CatalogRow>,
     /// The full names of tables, the titles of other relations, and what precedes a name in each
     /// schema, all by OID.
@@ -70,7 +70,7 @@ struct NamedOid {
 
 impl CurrentCatalog {
     /// Returns the rows of user objects that the catalog snapshot of `position` does not include.
-    pub fn written_since(&self, position: &Position) -> Vec<&CatalogRow> {
+    pub(super) fn written_since(&self, position: &Position) -> Vec<&CatalogRow> {
         let state = parse_catalog_state(&position.text);
         // A catalog poll can be ahead of the stream.
         let snapshot = XidSnapshot::parse(&state.snapshot)
@@ -85,7 +85,11 @@ impl CurrentCatalog {
     }
 
     /// Reads the rows that were written since the horizon of the quoted `slot`.
-    pub async fn read(session: &mut PgSession, default_schema: &str, slot: &str) -> Result<Self> {
+    pub(super) async fn read(
+        session: &mut PgSession,
+        default_schema: &str,
+        slot: &str,
+    ) -> Result<Self> {
         let prefix = format!(
             "nullif(n.nspname::text, {}) || '.'",
             quote_literal(default_schema)

@@ -41,7 +41,7 @@ const PAGE_HEADER_BYTES: u64 = 24;
 const TRANSACTIONS_MAX: usize = 20_000_000;
 
 #[derive(Default)]
-pub struct DecodedCommits {
+pub(super) struct DecodedCommits {
     /// Whether the catalog has deleted rows, which may have defined anything.
     pub may_have_drops: bool,
     start: u64,
@@ -69,7 +69,7 @@ struct DecodedTransaction {
 }
 
 /// Finds the possible transactions between `from` and `end`, and those that have `written` rows.
-pub async fn decode(
+pub(super) async fn decode(
     host: &PgEndpoint,
     from: &StartPosition,
     end: u64,
@@ -272,7 +272,7 @@ impl DecodedCommits {
     }
 
     /// Returns the dated commits, and marks the periods in which a table may have another definition.
-    pub fn attribute(
+    pub(crate) fn attribute(
         &self,
         catalog: &CurrentCatalog,
         written: &[&CatalogRow],

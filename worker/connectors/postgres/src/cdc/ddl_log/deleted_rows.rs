@@ -27,7 +27,7 @@ const SCANS: [&str; 13] = [
 const SCHEMAS: &str = "ANY (ARRAY(SELECT oid FROM pg_namespace WHERE nspname !~ '^pg_' AND nspname <> 'information_schema'))";
 
 /// Returns false if the proof fails for any reason. The session must be in a transaction.
-pub async fn has_none(session: &mut PgSession) -> Result<bool> {
+pub(super) async fn has_none(session: &mut PgSession) -> Result<bool> {
     let sql = format!(
         "EXPLAIN (ANALYZE, TIMING OFF, FORMAT JSON) SELECT xmin FROM {}",
         SCANS

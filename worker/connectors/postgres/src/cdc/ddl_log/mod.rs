@@ -23,7 +23,7 @@ use serde::Deserialize;
 use self::catalog_history::{CATALOGS, Catalog, CatalogHistory, HistoryBuilder, RowHistory};
 use self::catalog_rows::CurrentCatalog;
 use self::wal_reader::WalRange;
-pub use self::wal_reader::probe_wal_access;
+pub(crate) use self::wal_reader::probe_wal_access;
 use super::catalog_lookup::open_catalog_session;
 use super::position::{self, SlotIdentity, XidSnapshot};
 use super::wal_end::current_wal_end;
@@ -44,7 +44,7 @@ struct WalSource {
 }
 
 /// Implements `CdcSource::read_ddl_log`.
-pub async fn read_ddl_log(
+pub(crate) async fn read_ddl_log(
     host: &PgEndpoint,
     from: &StartPosition,
     end: u64,
@@ -149,7 +149,7 @@ async fn locate_wal(mut session: PgSession, slot: &str) -> Result<WalSource> {
 
 /// Implements `CdcSource::find_logged_new_tables`: finds the table partitions that were created in a
 /// published table.
-pub async fn find_logged_new_tables(
+pub(crate) async fn find_logged_new_tables(
     host: &PgEndpoint,
     from: &StartPosition,
 ) -> Result<BTreeSet<u64>> {

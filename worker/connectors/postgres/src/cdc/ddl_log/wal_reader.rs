@@ -18,10 +18,10 @@ use crate::connection::session::PgEndpoint;
 use crate::connection::startup::{AuthenticatedConnection, ConnectError, Protocol, receive};
 use crate::error::PgError;
 
-pub const RECORD_HEADER_BYTES: usize = 24;
+pub(crate) const RECORD_HEADER_BYTES: usize = 24;
 /// Longer records are skipped, unless they end a transaction.
 const RECORD_BYTES_MAX: usize = 1 << 20;
-pub const RM_XACT: u8 = 1;
+pub(crate) const RM_XACT: u8 = 1;
 /// The `xl_info` and `xl_rmid` of the record that ends a segment early.
 const SEGMENT_SWITCH: [u8; 2] = [0x40, 0];
 const PAGE_CONTINUES_RECORD: u16 = 1;
@@ -32,22 +32,22 @@ const TERMINATE: &[u8] = b"X\0\0\0\x04";
 const STATUS_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Copy, Deserialize)]
-pub struct WalRange {
+pub(super) struct WalRange {
     pub start: u64,
     pub end: u64,
     page_bytes: u64,
     segment_bytes: u64,
 }
 
-pub fn u16_at(bytes: &[u8], at: usize) -> Option<u16> {
+pub(crate) fn u16_at(bytes: &[u8], at: usize) -> Option<u16> {
     Some(u16::from_le_bytes(*bytes.get(at..)?.first_chunk()?))
 }
 
-pub fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
+pub(crate) fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
     Some(u32::from_le_bytes(*bytes.get(at..)?.first_chunk()?))
 }
 
-pub fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
+pub(crate) fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
     Some(u64::from_le_bytes(*bytes.get(at..)?.first_chunk()?))
 }
 
@@ -61,14 +61,14 @@ async fn connect(host: &PgEndpoint) -> Result<AuthenticatedConnection> {
 }
 
 /// Fails if the server refuses a physical replication connection.
-pub async fn probe_wal_access(host: &PgEndpoint) -> Result<()> {
+pub(crate) async fn probe_wal_access(host: &PgEndpoint) -> Result<()> {
     let mut wire = connect(host).await?.wire;
     let _ = wire.send(TERMINATE).await;
     Ok(())
 }
 
 /// Passes each record in `range` and its end LSN to `visit`, which returns `None` to reject it.
-pub async fn read_records(
+pub(crate) async fn read_records(
     host: &PgEndpoint,
     range: WalRange,
     mut visit: impl FnMut(&[u8], u64) -> Option<()> + Send,

@@ -22,7 +22,7 @@ const RESERVED_BYTES_MAX: usize = 1 << 10;
 
 /// A collector of the current transaction's changes into per-table batches.
 #[derive(Debug, Default)]
-pub struct PgChangeBatcher {
+pub(crate) struct PgChangeBatcher {
     open: BTreeMap<TableNo, OpenChangeBatch>,
     /// Completed batches, in order.
     full: Vec<ChangeBatch>,
@@ -41,7 +41,7 @@ struct OpenChangeBatch {
 }
 
 impl PgChangeBatcher {
-    pub fn insert(&mut self, table: &TupleDecoder, new: &[u8]) -> Result<()> {
+    pub(crate) fn insert(&mut self, table: &TupleDecoder, new: &[u8]) -> Result<()> {
         pgoutput::parse_tuple(new, &mut self.new_values)?;
         let open = batch_for(&mut self.open, &mut self.full, table, None);
         open.rows.reserve(1, new.len().min(RESERVED_BYTES_MAX));
@@ -54,7 +54,7 @@ impl PgChangeBatcher {
         Ok(())
     }
 
-    pub fn update(
+    pub(crate) fn update(
         &mut self,
         table: &TupleDecoder,
         old: Option<OldTupleKind>,
@@ -102,7 +102,12 @@ impl PgChangeBatcher {
         Ok(())
     }
 
-    pub fn delete(&mut self, table: &TupleDecoder, old: OldTupleKind, tuple: &[u8]) -> Result<()> {
+    pub(crate) fn delete(
+        &mut self,
+        table: &TupleDecoder,
+        old: OldTupleKind,
+        tuple: &[u8],
+    ) -> Result<()> {
         pgoutput::parse_tuple(tuple, &mut self.old_values)?;
         let is_key = old == OldTupleKind::Key;
         if is_key {
@@ -125,7 +130,7 @@ impl PgChangeBatcher {
         Ok(())
     }
 
-    pub fn truncate(&mut self, table: TableNo, columns: usize) {
+    pub(crate) fn truncate(&mut self, table: TableNo, columns: usize) {
         let open = self
             .open
             .entry(table)
@@ -134,12 +139,12 @@ impl PgChangeBatcher {
     }
 
     /// Removes and returns the completed batches.
-    pub fn drain_full(&mut self) -> std::vec::Drain<'_, ChangeBatch> {
+    pub(crate) fn drain_full(&mut self) -> std::vec::Drain<'_, ChangeBatch> {
         self.full.drain(..)
     }
 
     /// Closes and returns all remaining batches, as required at the end of a transaction.
-    pub fn finish(&mut self) -> Vec<ChangeBatch> {
+    pub(crate) fn finish(&mut self) -> Vec<ChangeBatch> {
         let mut batches: Vec<ChangeBatch> = self.full.drain(..).collect();
         // The emptied map keeps its memory for the next transaction.
         while let Some((table, open)) = self.open.pop_first() {

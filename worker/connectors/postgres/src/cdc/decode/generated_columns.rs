@@ -27,7 +27,7 @@ use crate::connection::session::PgSession;
 
 /// The catalog definition of a generated column.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-pub struct GeneratedColumnRow {
+pub(crate) struct GeneratedColumnRow {
     pub name: String,
     /// The column's type, as written in DDL.
     pub r#type: String,
@@ -48,7 +48,7 @@ struct InputColumn {
 
 impl GeneratedColumnRow {
     /// Returns the column as a Relation message would describe it.
-    pub fn to_relation_column(&self) -> RelationColumn {
+    pub(crate) fn to_relation_column(&self) -> RelationColumn {
         RelationColumn {
             name: self.name.clone(),
             is_identity: false,
@@ -60,7 +60,7 @@ impl GeneratedColumnRow {
 
 /// The position of a column in a row batch, and the conversion applied to its values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct BatchColumn {
+pub(crate) struct BatchColumn {
     pub index: usize,
     pub conversion: TextConversion,
     /// The length n of a `bit(n)` column.
@@ -72,7 +72,7 @@ type CellPositions = BTreeSet<(u32, u32)>;
 
 /// The generated columns that must be computed for one table's changes, with their inputs.
 #[derive(Debug, PartialEq, Eq)]
-pub struct GeneratedColumns {
+pub(crate) struct GeneratedColumns {
     table: String,
     columns: Vec<(BatchColumn, GeneratedColumnRow)>,
     inputs: Vec<(BatchColumn, InputColumn)>,
@@ -84,7 +84,7 @@ pub struct GeneratedColumns {
 impl GeneratedColumns {
     /// Prepares the computation of the `missing` columns, or returns `None` if there are none. The
     /// callback locates a column in the batch by name.
-    pub fn new(
+    pub(crate) fn new(
         table: &str,
         missing: Vec<GeneratedColumnRow>,
         cell: impl Fn(&str) -> Option<BatchColumn>,

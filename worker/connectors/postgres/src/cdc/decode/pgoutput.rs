@@ -7,7 +7,7 @@ use connector_base::{Error, Result};
 /// A relation or row change message. The replication client delivers Begin, Commit and logical
 /// messages as separate events.
 #[derive(Debug)]
-pub enum PgOutputMessage<'a> {
+pub(crate) enum PgOutputMessage<'a> {
     Relation(RelationMessage),
     Insert {
         relation: u32,
@@ -34,21 +34,21 @@ pub enum PgOutputMessage<'a> {
 
 /// The name of a user-defined type at this point in the WAL, or for a domain that of its base type.
 #[derive(Debug)]
-pub struct LoggedType {
+pub(crate) struct LoggedType {
     pub is_builtin: bool,
     pub name: String,
 }
 
 /// The extent of the old row in an update or delete: the replica identity key or the full row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OldTupleKind {
+pub(crate) enum OldTupleKind {
     Key,
     Full,
 }
 
 /// A Relation message: the definition of a table at this point in the WAL.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RelationMessage {
+pub(crate) struct RelationMessage {
     pub oid: u32,
     pub schema: String,
     pub name: String,
@@ -56,7 +56,7 @@ pub struct RelationMessage {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RelationColumn {
+pub(crate) struct RelationColumn {
     pub name: String,
     /// True if the column is part of the replica identity.
     pub is_identity: bool,
@@ -66,7 +66,7 @@ pub struct RelationColumn {
 
 /// One value of a tuple. Text is given as a byte range of the message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TupleValue {
+pub(crate) enum TupleValue {
     Null,
     /// An unchanged TOAST value, which the WAL omits.
     Unchanged,
@@ -77,7 +77,7 @@ pub enum TupleValue {
 }
 
 /// Parses one message. Fails on an unknown message type.
-pub fn parse(data: &[u8]) -> Result<PgOutputMessage<'_>> {
+pub(crate) fn parse(data: &[u8]) -> Result<PgOutputMessage<'_>> {
     let mut rest = MessageCursor(data);
     Ok(match rest.read_u8()? {
         b'R' => PgOutputMessage::Relation(parse_relation(&mut rest)?),
@@ -140,7 +140,7 @@ pub fn parse(data: &[u8]) -> Result<PgOutputMessage<'_>> {
 }
 
 /// Parses the tuple at the start of `data` into `values`, and returns its length in bytes.
-pub fn parse_tuple(data: &[u8], values: &mut Vec<TupleValue>) -> Result<usize> {
+pub(crate) fn parse_tuple(data: &[u8], values: &mut Vec<TupleValue>) -> Result<usize> {
     values.clear();
     let mut rest = MessageCursor(data);
     let columns = rest.read_u16()?;
@@ -163,7 +163,7 @@ pub fn parse_tuple(data: &[u8], values: &mut Vec<TupleValue>) -> Result<usize> {
 
 /// Parses the `N` marker and the new tuple that follow an update's old tuple, and returns their
 /// length in bytes.
-pub fn parse_new_tuple(data: &[u8], values: &mut Vec<TupleValue>) -> Result<usize> {
+pub(crate) fn parse_new_tuple(data: &[u8], values: &mut Vec<TupleValue>) -> Result<usize> {
     let mut rest = MessageCursor(data);
     match rest.read_u8()? {
         b'N' => Ok(parse_tuple(rest.0, values)? + 1),

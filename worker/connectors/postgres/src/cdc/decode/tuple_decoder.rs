@@ -19,7 +19,7 @@ use crate::connection::version::float_text::FloatColumns;
 
 /// The resolved type of a column in a Relation message.
 #[derive(Clone, Debug, serde::Deserialize)]
-pub struct ColumnTypeRow {
+pub(crate) struct ColumnTypeRow {
     /// The column's type, as written in DDL.
     pub r#type: Option<String>,
     /// The name of the base type with domains resolved, if it is a built-in type.
@@ -31,7 +31,7 @@ pub struct ColumnTypeRow {
 
 /// The origin of a planned column's values.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum FieldSource {
+pub(crate) enum FieldSource {
     /// An index in the type list, where omitted generated columns follow the relation's columns.
     Column(usize),
     /// The type's index in that list, and the cell, of a column that was added after the rows were
@@ -41,7 +41,7 @@ pub enum FieldSource {
 
 /// A decoder from one relation's tuples to rows of a planned table.
 #[derive(Debug)]
-pub struct TupleDecoder {
+pub(crate) struct TupleDecoder {
     pub no: TableNo,
     /// The name of the planned table, for messages.
     pub name: String,
@@ -74,7 +74,7 @@ struct DecodedColumn {
 impl TupleDecoder {
     /// Builds the decoder from the source of each copied column. The type list has one entry per
     /// relation column, followed by those of the columns that the relation omits.
-    pub fn new(
+    pub(crate) fn new(
         no: TableNo,
         plan: &TablePlan,
         relation: &RelationMessage,
@@ -123,19 +123,19 @@ impl TupleDecoder {
     }
 
     /// Gives older rows the labels that renamed enum values have in the planned version.
-    pub fn project_labels(&mut self, versions: &TableVersions) {
+    pub(crate) fn project_labels(&mut self, versions: &TableVersions) {
         for field in &mut self.fields {
             field.labels = LabelProjection::for_column(versions, &field.name);
         }
     }
 
-    pub fn column_count(&self) -> usize {
+    pub(crate) fn column_count(&self) -> usize {
         self.fields.len()
     }
 
     /// Returns the copied generated columns that the stream omits and that must be computed, if
     /// any.
-    pub fn missing_generated(
+    pub(crate) fn missing_generated(
         &self,
         generated: Vec<GeneratedColumnRow>,
     ) -> Option<GeneratedColumns> {
@@ -162,7 +162,7 @@ impl TupleDecoder {
 
     /// Fails if a key-only old row cannot identify the changed row, because the replica identity
     /// lacks key columns.
-    pub fn check_key(&self) -> Result<()> {
+    pub(crate) fn check_key(&self) -> Result<()> {
         if self.identity_covers_key {
             return Ok(());
         }
@@ -184,7 +184,7 @@ impl TupleDecoder {
 
     /// Appends a complete row. An unchanged TOAST value is taken from `old` if possible, and is
     /// otherwise recorded in `unchanged` under the row index `row`.
-    pub fn push_row(
+    pub(crate) fn push_row(
         &self,
         rows: &mut RowBatch,
         new: ParsedTuple<'_>,
@@ -228,7 +228,7 @@ impl TupleDecoder {
     }
 
     /// Appends a row with the replica identity columns set and all other columns NULL.
-    pub fn push_key(&self, rows: &mut RowBatch, row: ParsedTuple<'_>) -> Result<()> {
+    pub(crate) fn push_key(&self, rows: &mut RowBatch, row: ParsedTuple<'_>) -> Result<()> {
         for field in &self.fields {
             let Some(from) = field.tuple_index else {
                 rows.push_null();
@@ -279,7 +279,7 @@ impl TupleDecoder {
 
 /// Returns the index of each planned column in the type list, where omitted generated columns
 /// follow the relation's columns. Returns `None` if the relation does not match the plan.
-pub fn match_columns(
+pub(crate) fn match_columns(
     plan: &TablePlan,
     relation: &RelationMessage,
     (types, generated): (&[ColumnTypeRow], &[GeneratedColumnRow]),
@@ -317,7 +317,7 @@ pub fn match_columns(
 
 /// A parsed tuple: the message bytes and the location of each value.
 #[derive(Clone, Copy, Debug)]
-pub struct ParsedTuple<'a> {
+pub(crate) struct ParsedTuple<'a> {
     pub data: &'a [u8],
     pub values: &'a [TupleValue],
 }
@@ -329,7 +329,7 @@ impl ParsedTuple<'_> {
 }
 
 /// Returns the change key with the source's column names, before any renaming rule.
-pub fn source_key(plan: &TablePlan) -> Vec<String> {
+pub(crate) fn source_key(plan: &TablePlan) -> Vec<String> {
     let behind = |name: String| {
         let rule = plan.rule.as_ref().and_then(|rule| rule.behind(&name));
         rule.map_or(name, |rule| rule.column.clone())
@@ -338,7 +338,7 @@ pub fn source_key(plan: &TablePlan) -> Vec<String> {
 }
 
 /// Describes a table's current column names and types for a schema change message.
-pub fn describe_columns<'a>(columns: impl Iterator<Item = (&'a str, &'a str)>) -> String {
+pub(crate) fn describe_columns<'a>(columns: impl Iterator<Item = (&'a str, &'a str)>) -> String {
     let columns: Vec<String> = columns
         .map(|(name, native)| format!("{name} {native}"))
         .collect();

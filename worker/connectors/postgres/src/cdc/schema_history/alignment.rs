@@ -12,14 +12,14 @@ use super::{Attribute, TableVersion};
 
 /// A column of a Relation message, with its type's length and category if the type still exists.
 #[derive(Clone, Copy)]
-pub struct LoggedColumn<'a> {
+pub(crate) struct LoggedColumn<'a> {
     pub name: &'a str,
     pub length: Option<i16>,
     pub category: Option<char>,
 }
 
 /// What is known about a table at the time of a Relation message.
-pub struct LayoutBounds<'a> {
+pub(crate) struct LayoutBounds<'a> {
     pub before: &'a TableVersion,
     pub after: &'a TableVersion,
     /// An attribute number that had already been assigned.
@@ -31,7 +31,7 @@ pub struct LayoutBounds<'a> {
 impl LayoutBounds<'_> {
     /// Returns the possible attribute numbers of each column in ascending order, or `None` if the
     /// table cannot have had these columns.
-    pub fn align(&self, logged: &[LoggedColumn<'_>]) -> Option<Vec<Vec<ColumnId>>> {
+    pub(crate) fn align(&self, logged: &[LoggedColumn<'_>]) -> Option<Vec<Vec<ColumnId>>> {
         let attributes = &self.after.attributes;
         let settled = attributes.iter().rposition(|it| self.is_final(it));
         let existing = (settled.map_or(0, |at| at + 1))
@@ -72,7 +72,10 @@ impl LayoutBounds<'_> {
 
     /// Like [`LayoutBounds::align`], for a table partition whose columns may be in any order. Only
     /// columns with an unambiguous name from one of the versions can be placed.
-    pub fn align_unordered(&self, logged: &[LoggedColumn<'_>]) -> Option<Vec<Vec<ColumnId>>> {
+    pub(crate) fn align_unordered(
+        &self,
+        logged: &[LoggedColumn<'_>],
+    ) -> Option<Vec<Vec<ColumnId>>> {
         if self.before.has_name_reused_in(self.after) {
             return None;
         }

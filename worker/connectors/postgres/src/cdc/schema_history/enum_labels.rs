@@ -41,14 +41,14 @@ fn is_label_reused(versions: &TableVersions, now: &TableVersion) -> bool {
 
 /// The enum values that were renamed after a table's planned version.
 #[derive(Default)]
-pub struct LabelChanges {
+pub(crate) struct LabelChanges {
     pub renamed: Vec<RenamedLabel>,
     /// True if the same renames on the target may not give its rows the source's values.
     pub is_ambiguous: bool,
 }
 
 impl LabelChanges {
-    pub fn between(versions: &TableVersions, now: &TableVersion) -> LabelChanges {
+    pub(crate) fn between(versions: &TableVersions, now: &TableVersion) -> LabelChanges {
         let (before, mut renamed) = (&versions.planned, Vec::new());
         let is_reused = is_label_reused(versions, now);
         let mut is_ambiguous = is_reused;
@@ -71,7 +71,7 @@ impl LabelChanges {
 
 /// Gives the enum values of one column their planned labels.
 #[derive(Debug)]
-pub struct LabelProjection {
+pub(crate) struct LabelProjection {
     /// The planned text for each earlier one, quoted as in the column's values.
     labels: BTreeMap<Vec<u8>, Vec<u8>>,
     is_array: bool,
@@ -82,7 +82,7 @@ pub struct LabelProjection {
 
 impl LabelProjection {
     /// Returns `None` if none of the column's values had another label.
-    pub fn for_column(versions: &TableVersions, name: &str) -> Option<Self> {
+    pub(crate) fn for_column(versions: &TableVersions, name: &str) -> Option<Self> {
         let planned = &versions.planned;
         let (mut labels, mut is_array) = (BTreeMap::new(), false);
         let earlier = versions.earlier.iter();
@@ -105,7 +105,7 @@ impl LabelProjection {
     }
 
     /// Returns the planned text of a value that transaction `xid` wrote.
-    pub fn project<'a>(&'a self, text: &'a [u8], xid: u32) -> Cow<'a, [u8]> {
+    pub(crate) fn project<'a>(&'a self, text: &'a [u8], xid: u32) -> Cow<'a, [u8]> {
         let planned = |text: &'a [u8]| self.labels.get(text).map_or(text, Vec::as_slice);
         if !self.snapshot.had_started(xid) {
             return Cow::Borrowed(text);

@@ -4,8 +4,8 @@
 //! ALTER TABLE excludes writers. A transaction that one version's snapshot includes, and the previous
 //! one's does not, therefore wrote rows with a layout between those two versions.
 
-pub mod alignment;
-pub mod enum_labels;
+pub(crate) mod alignment;
+pub(crate) mod enum_labels;
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,7 @@ use super::position::{self, SlotIdentity};
 
 /// A `pg_attribute` row. It is stored and queried as an array of its fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-pub struct Attribute {
+pub(crate) struct Attribute {
     pub number: ColumnId,
     pub name: String,
     /// The transaction that last changed the row, or 0 if it is unknown.
@@ -70,7 +70,7 @@ impl From<&Attribute> for RelationColumn {
 
 /// A `pg_enum` row.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct EnumValue {
+pub(super) struct EnumValue {
     label: String,
     /// The OIDs of the enum type and its array type.
     types: [u32; 2],
@@ -79,7 +79,7 @@ pub struct EnumValue {
 /// A table's catalog entries as of one snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct TableVersion {
+pub(super) struct TableVersion {
     pub snapshot: String,
     /// An LSN after every transaction in the snapshot.
     pub lsn: u64,
@@ -101,27 +101,27 @@ pub struct TableVersion {
 }
 
 impl TableVersion {
-    pub fn columns(&self) -> impl Iterator<Item = &Attribute> {
+    pub(super) fn columns(&self) -> impl Iterator<Item = &Attribute> {
         self.attributes.iter().filter(|it| !it.is_dropped)
     }
 
-    pub fn column(&self, number: ColumnId) -> Option<&Attribute> {
+    pub(super) fn column(&self, number: ColumnId) -> Option<&Attribute> {
         let attribute = self.attributes.get((number as usize).checked_sub(1)?);
         attribute.filter(|it| !it.is_dropped)
     }
 
-    pub fn column_named(&self, name: &str) -> Option<&Attribute> {
+    pub(crate) fn column_named(&self, name: &str) -> Option<&Attribute> {
         self.columns().find(|it| it.name == name)
     }
 
     /// Returns whether `table` has this version's name, column names and types.
-    pub fn describes(&self, table: &TableSchema) -> bool {
+    pub(super) fn describes(&self, table: &TableSchema) -> bool {
         let columns = table.columns.iter().map(|it| (&it.name, &it.native_type));
         self.name == table.name && columns.eq(self.columns().map(|it| (&it.name, &it.type_name)))
     }
 
     /// Returns whether one of the column names belongs to another column in `later`.
-    pub fn has_name_reused_in(&self, later: &TableVersion) -> bool {
+    pub(crate) fn has_name_reused_in(&self, later: &TableVersion) -> bool {
         self.columns().any(|old| {
             let new = later.column_named(&old.name);
             new.is_some_and(|new| new.number != old.number)
@@ -130,7 +130,7 @@ impl TableVersion {
 
     /// Returns whether rows with this version's column names may have a new column of `later` in place
     /// of their last one.
-    pub fn has_last_column_replaced_in(&self, later: &TableVersion) -> bool {
+    pub(crate) fn has_last_column_replaced_in(&self, later: &TableVersion) -> bool {
         let last = self.attributes.iter().rfind(|it| !it.is_dropped);
         last.is_some_and(|old| {
             later.column(old.number).is_none()
@@ -144,7 +144,11 @@ impl TableVersion {
     /// Infers the planned version of a table without a history. Its columns are the first attributes
     /// that existed before those numbered in `changed` were altered. Returns `None` if an unaltered
     /// attribute contradicts the plan.
-    pub fn infer_planned(&self, plan: &TablePlan, changed: &[ColumnId]) -> Option<TableVersion> {
+    pub(crate) fn infer_planned(
+        &self,
+        plan: &TablePlan,
+        changed: &[ColumnId],
+    ) -> Option<TableVersion> {
         let mut planned = plan.source.columns.iter();
         let mut attributes = Vec::new();
         for now in &self.attributes {
@@ -177,7 +181,7 @@ impl TableVersion {
 
 /// The versions of a table that a stream may still meet.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct TableVersions {
+pub(super) struct TableVersions {
     /// The server and timeline to which the snapshots belong.
     pub system: String,
     pub timeline: u32,
@@ -188,11 +192,14 @@ pub struct TableVersions {
     pub backfills: BTreeMap<ColumnId, Backfill>,
 }
 
-pub type VersionsByTable = BTreeMap<TableNo, TableVersions>;
+pub(super) type VersionsByTable = BTreeMap<TableNo, TableVersions>;
 
 impl TableVersions {
     /// Returns the versions before and after a transaction, or `None` if it follows the planned one.
-    pub fn around(&self, origin: &SourceTransaction) -> Option<(&TableVersion, &TableVersion)> {
+    pub(super) fn around(
+        &self,
+        origin: &SourceTransaction,
+    ) -> Option<(&TableVersion, &TableVersion)> {
         let mut before = None;
         for version in self.earlier.iter().chain([&self.planned]) {
             if origin.order.1 <= version.lsn
@@ -206,7 +213,7 @@ impl TableVersions {
     }
 
     /// Makes `version` the planned one, and forgets those that no transaction after `lsn` can have.
-    pub fn push(&mut self, version: TableVersion, lsn: u64) {
+    pub(super) fn push(&mut self, version: TableVersion, lsn: u64) {
         self.earlier
             .push(std::mem::replace(&mut self.planned, version));
         let passed = self.earlier.iter().rposition(|it| it.lsn <= lsn);
@@ -227,7 +234,7 @@ impl TableVersions {
 
 /// Decodes the histories of the request's tables. Omits suspended tables, and histories that belong
 /// to another plan or server.
-pub fn decode_versions(
+pub(crate) fn decode_versions(
     request: &StreamRequest,
     history: &SchemaHistory,
     server: &SlotIdentity,

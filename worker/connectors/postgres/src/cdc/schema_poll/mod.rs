@@ -29,7 +29,7 @@ use connector_base::{Result, SourceTransaction, StreamRequest};
 use serde::Deserialize;
 use tokio::time::Instant;
 
-pub use self::table_changes::ExaminedTable;
+pub(super) use self::table_changes::ExaminedTable;
 use self::table_changes::PolledTable;
 use super::catalog_lookup::StreamCatalog;
 use super::external_publication::ExternalPublication;
@@ -49,7 +49,7 @@ const POLL_DURATION_FACTOR: u32 = 30;
 const ROW_CHANGE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The publication whose coverage of the job's tables is polled.
-pub enum PolledPublication {
+pub(super) enum PolledPublication {
     /// The publication of a replication slot that the user manages is checked only when the stream
     /// opens.
     Unpolled,
@@ -60,7 +60,7 @@ pub enum PolledPublication {
 }
 
 /// The state of schema change polling for one change stream.
-pub struct SchemaPoller {
+pub(super) struct SchemaPoller {
     host: PgEndpoint,
     publication: PolledPublication,
     /// Suspended tables, which are not polled because they will be reloaded.
@@ -97,7 +97,7 @@ struct SchemaPollRow {
 }
 
 impl SchemaPoller {
-    pub fn new(
+    pub(super) fn new(
         host: &PgEndpoint,
         publication: PolledPublication,
         after: &Position,
@@ -118,7 +118,7 @@ impl SchemaPoller {
         }
     }
 
-    pub fn for_request(
+    pub(crate) fn for_request(
         host: &PgEndpoint,
         request: &StreamRequest,
         history: &SchemaHistory,
@@ -144,23 +144,23 @@ impl SchemaPoller {
         Ok(poller.skip(suspended.map(|(no, _)| *no)))
     }
 
-    pub fn skip(mut self, tables: impl IntoIterator<Item = TableNo>) -> SchemaPoller {
+    pub(super) fn skip(mut self, tables: impl IntoIterator<Item = TableNo>) -> SchemaPoller {
         self.suspended.extend(tables);
         self
     }
 
-    pub fn polls_publication(&self) -> bool {
+    pub(crate) fn polls_publication(&self) -> bool {
         !matches!(self.publication, PolledPublication::Unpolled)
     }
 
     /// Returns the position for `lsn`, including the catalog state of the last poll.
-    pub fn position(&self, lsn: u64) -> Position {
+    pub(super) fn position(&self, lsn: u64) -> Position {
         position::with_mark(position::with_catalog_state(lsn, &self.state), self.mark)
     }
 
     /// Returns how far an idle stream that has read to `lsn` may claim to be complete. A cutover must not
     /// pass a change that only the next poll reveals.
-    pub fn checked_lsn(&self, lsn: u64) -> u64 {
+    pub(crate) fn checked_lsn(&self, lsn: u64) -> u64 {
         if self.finds_row_changes {
             lsn.min(self.polled_lsn)
         } else {
@@ -169,13 +169,13 @@ impl SchemaPoller {
     }
 
     /// Records that the stream had read to `lsn` before the last poll.
-    pub fn record_polled_lsn(&mut self, lsn: u64) {
+    pub(crate) fn record_polled_lsn(&mut self, lsn: u64) {
         if self.pending.is_none() {
             self.polled_lsn = lsn;
         }
     }
 
-    pub fn record_truncate(&mut self, table: TableNo, xid: u64) {
+    pub(crate) fn record_truncate(&mut self, table: TableNo, xid: u64) {
         self.truncated_by.insert(table, xid);
         self.dismiss_truncations();
     }
@@ -196,7 +196,7 @@ impl SchemaPoller {
     }
 
     /// Returns the minimum interval between polls.
-    pub fn interval(&self) -> Duration {
+    pub(super) fn interval(&self) -> Duration {
         if self.finds_row_changes {
             ROW_CHANGE_POLL_INTERVAL
         } else {
@@ -204,7 +204,7 @@ impl SchemaPoller {
         }
     }
 
-    pub fn is_due(&self) -> bool {
+    pub(super) fn is_due(&self) -> bool {
         self.pending.is_none() && Instant::now() >= self.next_poll
     }
 
@@ -267,7 +267,7 @@ impl SchemaPoller {
     }
 
     /// Returns the current catalog state, and the tables that may have changed or `all` tables.
-    pub async fn examine(
+    pub(crate) async fn examine(
         &self,
         catalog: &mut StreamCatalog,
         plans: &[TablePlan],
@@ -290,7 +290,11 @@ impl SchemaPoller {
         Ok((known, tables))
     }
 
-    pub async fn poll(&mut self, catalog: &mut StreamCatalog, plans: &[TablePlan]) -> Result<()> {
+    pub(super) async fn poll(
+        &mut self,
+        catalog: &mut StreamCatalog,
+        plans: &[TablePlan],
+    ) -> Result<()> {
         let started = Instant::now();
         let (mut known, mut detected) = Box::pin(self.examine(catalog, plans, false)).await?;
         let server = &catalog.session().await?.server;
@@ -325,7 +329,7 @@ impl SchemaPoller {
     /// Polls immediately, and returns the number and name of the first changed table with a
     /// description of the change. With `only_partitioned`, other tables are reported as usual, at the
     /// end of the WAL, so that none of their earlier changes is skipped.
-    pub async fn first_changed_table(
+    pub(crate) async fn first_changed_table(
         &mut self,
         catalog: &mut StreamCatalog,
         plans: &[TablePlan],
@@ -339,18 +343,18 @@ impl SchemaPoller {
     }
 
     /// Returns the tables with an unreported change of their columns or rows.
-    pub fn pending_changes(&self) -> impl Iterator<Item = &ExaminedTable> {
+    pub(crate) fn pending_changes(&self) -> impl Iterator<Item = &ExaminedTable> {
         let tables = self.pending.iter().flat_map(|found| &found.changes);
         tables.filter(|it| it.change().is_some())
     }
 
     /// Returns whether a change that is still unreported may precede the transaction.
-    pub fn may_follow_change(&self, origin: &SourceTransaction) -> bool {
+    pub(crate) fn may_follow_change(&self, origin: &SourceTransaction) -> bool {
         !position::snapshot_contains(origin, &self.state.snapshot).unwrap_or(false)
     }
 
     /// Polls if the last poll may have missed a change of relation `oid` before the transaction.
-    pub async fn poll_up_to(
+    pub(crate) async fn poll_up_to(
         &mut self,
         catalog: &mut StreamCatalog,
         plans: &[TablePlan],
@@ -370,13 +374,13 @@ impl SchemaPoller {
     /// Returns whether the stream may omit row changes of the table. The server describes a table
     /// again before its first row after a TRUNCATE, and that row must not reach a target that still
     /// has the old ones.
-    pub fn omits_rows_of(&self, table: &ExaminedTable) -> bool {
+    pub(crate) fn omits_rows_of(&self, table: &ExaminedTable) -> bool {
         self.finds_row_changes && table.effect() == DdlEffect::Rows
     }
 
     /// Returns the detected schema changes once the stream has reached their LSN. `lsn` is the
     /// stream's current LSN, and `position` is the end of the changes delivered so far.
-    pub fn due_drift(&self, lsn: u64, position: u64) -> Option<SchemaChangeEvent> {
+    pub(crate) fn due_drift(&self, lsn: u64, position: u64) -> Option<SchemaChangeEvent> {
         let found = self.pending.as_ref().filter(|found| lsn >= found.lsn)?;
         let all = |part: fn(&ExaminedTable) -> String| {
             let mut parts: Vec<String> = found.changes.iter().map(part).collect();
@@ -412,6 +416,6 @@ impl SchemaPoller {
 
 /// Returns whether a partitioned table is copied as one table, so that its partitions are not
 /// separate job tables.
-pub fn includes_partitions(plan: &TablePlan) -> bool {
+pub(crate) fn includes_partitions(plan: &TablePlan) -> bool {
     plan.form == CellForm::Canonical && plan.source.member == Some(PartitionRole::Root)
 }

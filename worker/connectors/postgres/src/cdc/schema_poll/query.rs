@@ -49,7 +49,7 @@ fn for_published_relations(version: ServerVersion, condition: impl Fn(&str) -> S
 }
 
 /// Returns an SQL condition that holds if table `t` is in the job's own publication.
-pub fn in_own_publication(name: &str, version: ServerVersion) -> String {
+pub(crate) fn in_own_publication(name: &str, version: ServerVersion) -> String {
     let lists = |oid: &str| {
         format!(
             "EXISTS (SELECT FROM pg_publication_rel r JOIN pg_publication p ON p.oid = r.prpubid \
@@ -69,7 +69,7 @@ pub fn in_own_publication(name: &str, version: ServerVersion) -> String {
 
 /// Returns an SQL condition that holds if a DBA's publication has delivered all changes of table `t`
 /// since the previous poll.
-pub fn in_external_publication(
+pub(crate) fn in_external_publication(
     publication: ExternalPublication<'_>,
     version: ServerVersion,
 ) -> String {
@@ -89,7 +89,7 @@ pub fn in_external_publication(
 /// The server refuses SET UNLOGGED only for a relation that a publication lists. SET LOGGED leaves no
 /// trace but new files for the relation and its indexes. TRUNCATE, which is published, does the same,
 /// but numbers them consecutively, whereas a rewrite uses the next number for a transient row type.
-pub fn rewritten_relations() -> String {
+pub(crate) fn rewritten_relations() -> String {
     format!(
         "(SELECT json_object_agg(r.no, r.names) FROM (SELECT h.no, json_agg(json_build_array(CASE WHEN \
          has_table_privilege(h.oid, 'SELECT') AND has_schema_privilege(c.relnamespace, 'USAGE') THEN \
@@ -110,7 +110,7 @@ pub fn rewritten_relations() -> String {
 /// without tables it takes a snapshot, so that a table created now and added to the job later does not
 /// appear new to the next poll. `published` is the condition that table `t` is published, and
 /// `rewrites` is [`rewritten_relations`] or NULL. With `all`, it also describes unchanged tables.
-pub fn poll_query(
+pub(crate) fn poll_query(
     list: &[String],
     snapshot: &str,
     (published, rewrites): (&str, &str),
@@ -230,7 +230,7 @@ fn file_tracking_sql(version: ServerVersion) -> (&'static str, &'static str) {
 
 /// Returns a table's row in the CTE `v`. `known` is its planned version, and `snapshot` is the previous
 /// poll's.
-pub fn planned_row(
+pub(crate) fn planned_row(
     host: &PgEndpoint,
     no: TableNo,
     plan: &TablePlan,

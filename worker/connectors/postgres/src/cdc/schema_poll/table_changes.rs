@@ -28,7 +28,7 @@ type RewrittenRelation = (Option<String>, Option<u32>);
 
 /// The poll result for a table that may have changed.
 #[derive(Debug, Deserialize)]
-pub struct PolledTable {
+pub(super) struct PolledTable {
     no: u32,
     found: bool,
     /// True if the table's `pg_class` row has changed for any reason.
@@ -88,7 +88,7 @@ type ChangeVerdict = Option<DetectedChange>;
 type MissingValues = BTreeMap<ColumnId, Option<Vec<Option<String>>>>;
 
 /// What a poll has found out about one table.
-pub struct ExaminedTable {
+pub(crate) struct ExaminedTable {
     pub no: TableNo,
     pub name: String,
     /// The planned version, if its columns can be identified in the current one.
@@ -110,32 +110,32 @@ pub struct ExaminedTable {
 
 impl ExaminedTable {
     /// Returns the change of the columns or rows with the greatest effect.
-    pub fn change(&self) -> Option<&DetectedChange> {
+    pub(crate) fn change(&self) -> Option<&DetectedChange> {
         let changes = self.row_change.iter().chain(&self.definition_change);
         changes.max_by_key(|change| change.0)
     }
 
-    pub fn effect(&self) -> DdlEffect {
+    pub(crate) fn effect(&self) -> DdlEffect {
         self.change().map_or(DdlEffect::Beside, |it| it.0)
     }
 
-    pub fn statement(&self) -> String {
+    pub(crate) fn statement(&self) -> String {
         let change = self.change().map(|it| it.1.as_str());
         change
             .unwrap_or("the table's definition was altered")
             .to_owned()
     }
 
-    pub fn reason(&self) -> &'static str {
+    pub(crate) fn reason(&self) -> &'static str {
         self.change().map_or("no row has changed", |it| it.2)
     }
 
-    pub fn has_altered_columns(&self) -> bool {
+    pub(crate) fn has_altered_columns(&self) -> bool {
         !self.missing_values.is_empty()
     }
 
     /// Returns the reason why the WAL and the column identities may not explain the current rows.
-    pub fn unlogged_rows(&self) -> Option<String> {
+    pub(crate) fn unlogged_rows(&self) -> Option<String> {
         let unidentified = self
             .definition_change
             .as_ref()

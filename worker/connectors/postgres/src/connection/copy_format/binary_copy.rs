@@ -18,7 +18,7 @@ const TRAILER: i16 = -1;
 
 /// Incremental decoder for the output of consecutive binary COPY statements.
 #[derive(Default)]
-pub struct BinaryCopyDecoder {
+pub(crate) struct BinaryCopyDecoder {
     /// True once the header of the current COPY has been read.
     header_seen: bool,
     /// The start of a row whose remaining bytes have not arrived yet.
@@ -26,7 +26,7 @@ pub struct BinaryCopyDecoder {
 }
 
 impl BinaryCopyDecoder {
-    pub fn decode(&mut self, table: &str, chunk: &[u8], batch: &mut RowBatch) -> Result<()> {
+    pub(crate) fn decode(&mut self, table: &str, chunk: &[u8], batch: &mut RowBatch) -> Result<()> {
         if self.partial_row.is_empty() {
             let taken = self.decode_rows(table, chunk, batch)?;
             self.partial_row.extend_from_slice(&chunk[taken..]);
@@ -114,18 +114,18 @@ fn row_length(row: &[u8], columns: usize) -> Option<usize> {
 }
 
 /// Appends the binary COPY header.
-pub fn write_header(out: &mut Vec<u8>) {
+pub(crate) fn write_header(out: &mut Vec<u8>) {
     out.extend_from_slice(SIGNATURE);
     out.extend_from_slice(&[0; 8]);
 }
 
 /// Appends the binary COPY trailer.
-pub fn write_trailer(out: &mut Vec<u8>) {
+pub(crate) fn write_trailer(out: &mut Vec<u8>) {
     out.extend_from_slice(&TRAILER.to_be_bytes());
 }
 
 /// Incremental encoder of a row batch into the binary COPY format.
-pub struct BinaryCopyEncoder<'a> {
+pub(crate) struct BinaryCopyEncoder<'a> {
     batch: &'a RowBatch,
     cursor: CellCursor,
     /// Column index of the next value.
@@ -135,7 +135,7 @@ pub struct BinaryCopyEncoder<'a> {
 }
 
 impl<'a> BinaryCopyEncoder<'a> {
-    pub fn new(batch: &'a RowBatch) -> BinaryCopyEncoder<'a> {
+    pub(crate) fn new(batch: &'a RowBatch) -> BinaryCopyEncoder<'a> {
         BinaryCopyEncoder {
             batch,
             cursor: CellCursor::default(),
@@ -146,7 +146,7 @@ impl<'a> BinaryCopyEncoder<'a> {
 
     /// Appends encoded data until `out` holds `min_bytes` bytes. A shorter result means that the batch
     /// is finished.
-    pub fn fill(&mut self, out: &mut Vec<u8>, min_bytes: usize) {
+    pub(crate) fn fill(&mut self, out: &mut Vec<u8>, min_bytes: usize) {
         while out.len() < min_bytes {
             if !self.rest.is_empty() {
                 let length = self.rest.len().min(min_bytes - out.len());

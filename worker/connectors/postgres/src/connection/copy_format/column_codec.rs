@@ -10,7 +10,7 @@ use common::schema::{CanonicalType, CellForm, Column};
 use crate::connection::quote::ident;
 
 /// The SET statements that fix every setting that affects the text format of values.
-pub const VALUE_FORMAT_SETTINGS: &str = "SET standard_conforming_strings = on; SET search_path = \
+pub(crate) const VALUE_FORMAT_SETTINGS: &str = "SET standard_conforming_strings = on; SET search_path = \
      pg_catalog; SET client_encoding = 'UTF8'; SET TimeZone = 'UTC'; SET DateStyle = 'ISO, YMD'; \
      SET IntervalStyle = 'postgres'; SET extra_float_digits = 3; SET bytea_output = 'hex'; \
      SET xmloption = content; SET lc_monetary = 'C'; SET array_nulls = on; SET row_security = off; \
@@ -34,7 +34,7 @@ pub enum TypeCategory {
 }
 
 /// Classifies a type name as written in DDL.
-pub fn type_category(native_type: &str) -> TypeCategory {
+pub(crate) fn type_category(native_type: &str) -> TypeCategory {
     let lower = native_type.trim().to_ascii_lowercase();
     let lower = lower.strip_prefix("pg_catalog.").unwrap_or(&lower);
     if lower.ends_with(']') {
@@ -77,7 +77,7 @@ pub enum CopyCodec {
 
 /// Returns the codec for a column whose values are exchanged in `form` with the given canonical
 /// type.
-pub fn codec_for(column: &Column, canonical: &CanonicalType, form: CellForm) -> CopyCodec {
+pub(crate) fn codec_for(column: &Column, canonical: &CanonicalType, form: CellForm) -> CopyCodec {
     if form == CellForm::Native {
         return CopyCodec::Escaped;
     }
@@ -93,7 +93,7 @@ pub fn codec_for(column: &Column, canonical: &CanonicalType, form: CellForm) -> 
 }
 
 /// Returns the length n of a `bit(n)` type, 1 for plain `bit`, or `None` for other types.
-pub fn bit_width(native_type: &str) -> Option<usize> {
+pub(crate) fn bit_width(native_type: &str) -> Option<usize> {
     if type_category(native_type) != TypeCategory::Bit {
         return None;
     }
@@ -104,7 +104,11 @@ pub fn bit_width(native_type: &str) -> Option<usize> {
 }
 
 /// Returns the SELECT expression that reads a column in the requested form.
-pub fn select_expression(column: &Column, canonical: &CanonicalType, form: CellForm) -> String {
+pub(crate) fn select_expression(
+    column: &Column,
+    canonical: &CanonicalType,
+    form: CellForm,
+) -> String {
     let name = ident(&column.name);
     if form == CellForm::Native {
         return name;

@@ -95,7 +95,7 @@ fn cell_length(cells: &[u8]) -> usize {
 
 /// Like [`decode_row`], but for a line that may be very large. If no value needs decoding, the
 /// batch takes ownership of the buffer instead of copying it.
-pub fn adopt_row(
+pub(crate) fn adopt_row(
     table: &str,
     fields: &[CopyField],
     line: Vec<u8>,
@@ -119,7 +119,7 @@ pub fn adopt_row(
 /// Decodes a value with the codec `codec` and appends it to `batch`. A `bytea` value must be in the
 /// hex output format.
 #[inline(always)]
-pub fn decode_cell(
+pub(crate) fn decode_cell(
     codec: CopyCodec,
     cell: &[u8],
     batch: &mut RowBatch,
@@ -145,7 +145,7 @@ pub fn decode_cell(
 }
 
 /// Appends `cell` to `out` with the backslash escapes of COPY decoded.
-pub fn unescape(cell: &[u8], out: &mut Vec<u8>) {
+pub(crate) fn unescape(cell: &[u8], out: &mut Vec<u8>) {
     let mut rest = cell;
     while let Some(at) = memchr::memchr(b'\\', rest) {
         out.extend_from_slice(&rest[..at]);
@@ -291,7 +291,7 @@ impl<'a> TextCopyEncoder<'a> {
 
 /// Returns whether COPY escapes this byte with a backslash.
 #[inline(always)]
-pub fn needs_escape(byte: u8) -> bool {
+pub(crate) fn needs_escape(byte: u8) -> bool {
     (byte == b'\\') | (byte.wrapping_sub(8) < 6)
 }
 
@@ -315,14 +315,14 @@ pub fn escape(mut rest: &[u8], out: &mut Vec<u8>) {
 }
 
 /// Appends `bytes` to `out` as hexadecimal digits, without a temporary string.
-pub fn append_hex(bytes: &[u8], out: &mut Vec<u8>) {
+pub(crate) fn append_hex(bytes: &[u8], out: &mut Vec<u8>) {
     let start = out.len();
     out.resize(start + bytes.len() * 2, 0);
     hex::encode_to_slice(bytes, &mut out[start..]).expect("the slice has two digits for each byte");
 }
 
 /// Decodes a `bytea` value in the hex format (`\x…`) into `out`.
-pub fn decode_bytea(text: &[u8], out: &mut Vec<u8>) -> Option<()> {
+pub(crate) fn decode_bytea(text: &[u8], out: &mut Vec<u8>) -> Option<()> {
     let (digits, start) = (text.strip_prefix(b"\\x")?, out.len());
     out.resize(start + digits.len() / 2, 0);
     hex::decode_to_slice(digits, &mut out[start..]).ok()

@@ -29,7 +29,7 @@ use crate::error::{PgError, TOO_MANY_CONNECTIONS};
 /// A PostgreSQL database and the settings for connecting to it. It does not implement `Debug`,
 /// because it holds the password.
 #[derive(Clone)]
-pub struct PgEndpoint {
+pub(crate) struct PgEndpoint {
     pub options: HostList<PostgresConnectOptions>,
     pub database: String,
     /// The default schema: the URL's `?schema=` parameter, or `public`.
@@ -163,7 +163,7 @@ async fn check_host(
 impl PgEndpoint {
     /// Parses
     /// `postgres://user@host:port,…/database?schema=…&sslmode=…&sslrootcert=…&host=/socket/dir`.
-    pub fn new(endpoint: &Endpoint, password: Password) -> Result<PgEndpoint, Error> {
+    pub(crate) fn new(endpoint: &Endpoint, password: Password) -> Result<PgEndpoint, Error> {
         let mut schema = String::new();
         let options = HostList::parse(&endpoint.url, &password, |url, password| {
             let options;
@@ -188,12 +188,12 @@ impl PgEndpoint {
     }
 
     /// Returns `schema`, or the endpoint's default schema for `None`.
-    pub fn schema_of<'a>(&'a self, schema: Option<&'a str>) -> &'a str {
+    pub(crate) fn schema_of<'a>(&'a self, schema: Option<&'a str>) -> &'a str {
         schema.unwrap_or(&self.schema)
     }
 
     /// Returns a session configured for `purpose`, from the pool or newly connected.
-    pub async fn open(&self, role: Role, purpose: PgPurpose) -> Result<PgSession, PgError> {
+    pub(crate) async fn open(&self, role: Role, purpose: PgPurpose) -> Result<PgSession, PgError> {
         match self.take_pooled(role, purpose, None).await {
             Some(session) => Ok(session),
             None => self.connect_session(role, purpose).await,
@@ -202,7 +202,7 @@ impl PgEndpoint {
 
     /// Returns a target session that will be recorded in the job's fence. Only the same job can
     /// reuse it, and only for the same purpose.
-    pub async fn open_for_job(
+    pub(crate) async fn open_for_job(
         &self,
         job: &JobUid,
         purpose: PgPurpose,
@@ -247,7 +247,11 @@ impl PgEndpoint {
 
     /// Closes the pooled connections and opens a new session, so that the current role and database
     /// settings apply.
-    pub async fn open_new(&self, role: Role, purpose: PgPurpose) -> Result<PgSession, PgError> {
+    pub(crate) async fn open_new(
+        &self,
+        role: Role,
+        purpose: PgPurpose,
+    ) -> Result<PgSession, PgError> {
         self.pool.close_idle();
         self.connect_session(role, purpose).await
     }

@@ -9,7 +9,7 @@ use super::{PgEndpoint, PgSession, TextRow};
 use crate::error::{PgError, is_unavailable};
 
 /// Query for the server's runtime identifier (port and start time) and its current time.
-pub const RUNTIME_ID_QUERY: &str = "SELECT 'port ' || pg_catalog.current_setting('port') || ', started ' || \
+pub(crate) const RUNTIME_ID_QUERY: &str = "SELECT 'port ' || pg_catalog.current_setting('port') || ', started ' || \
     pg_catalog.to_char(pg_catalog.pg_postmaster_start_time() AT TIME ZONE 'UTC', 'YYYY-MM-DD HH24:MI:SS.US'), \
     (extract(epoch FROM pg_catalog.now()) * 1000)::int8";
 
@@ -18,7 +18,7 @@ const DETAILS_QUERY: &str = "SELECT (extract(epoch FROM pg_catalog.pg_postmaster
 
 /// Fails if the session is connected to a different server than the one that the job is pinned to.
 /// `runtime_id` is the result of [`RUNTIME_ID_QUERY`], if the session has already run it.
-pub async fn confirm_instance(
+pub(crate) async fn confirm_instance(
     host: &PgEndpoint,
     session: &mut PgSession,
     runtime_id: Option<TextRow>,

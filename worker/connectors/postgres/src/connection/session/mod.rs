@@ -28,20 +28,20 @@ use sqlx::postgres::{PgConnection, PgRow};
 use sqlx::{AssertSqlSafe, Either, Row, ValueRef};
 use tokio::time::timeout;
 
-pub use self::endpoint::PgEndpoint;
+pub(crate) use self::endpoint::PgEndpoint;
 use super::quote::{ident, quote_literal};
-pub use super::session_settings::PgPurpose;
+pub(crate) use super::session_settings::PgPurpose;
 use super::startup::DriverConnection;
 use super::version::query_rewrite::adapt_statements;
 use super::version::{Feature, ServerVersion};
 use crate::error::{CopyInError, PgError, classify, is_unavailable};
 
 /// A result row of text values, with `None` for NULL.
-pub type TextRow = Vec<Option<String>>;
+pub(crate) type TextRow = Vec<Option<String>>;
 
 /// Properties of the server and backend, read when a session is opened.
 #[derive(Clone, Debug, Default)]
-pub struct PgServerInfo {
+pub(crate) struct PgServerInfo {
     pub version: String,
     pub version_num: ServerVersion,
     pub server_encoding: String,
@@ -59,13 +59,13 @@ pub struct PgServerInfo {
 }
 
 impl PgServerInfo {
-    pub fn has(&self, feature: Feature) -> bool {
+    pub(crate) fn has(&self, feature: Feature) -> bool {
         self.version_num.has(feature)
     }
 }
 
 /// A configured connection to PostgreSQL, with a timeout on every statement.
-pub struct PgSession {
+pub(crate) struct PgSession {
     /// The connection, or `None` if it is closed or lent to a COPY.
     conn: Option<DriverConnection>,
     name: String,
@@ -130,18 +130,18 @@ impl PgSession {
 
     /// Prevents other jobs from reusing this session. Called before the session is recorded in a
     /// fence row, because the next owner of that row terminates it.
-    pub fn restrict_to_job(&mut self) {
+    pub(crate) fn restrict_to_job(&mut self) {
         self.ticket.take_if(|ticket| ticket.reservation.is_none());
     }
 
     /// Returns the metadata tables that this connection has already located for its job.
-    pub fn cached_metadata(&self) -> Option<MetadataTables> {
+    pub(crate) fn cached_metadata(&self) -> Option<MetadataTables> {
         self.ticket.as_ref()?.reservation.as_ref()?;
         self.metadata.clone()
     }
 
     /// Sets `search_path` to `schemas`, which are searched after `pg_catalog`.
-    pub async fn set_search_path(&mut self, schemas: &[&str]) -> Result<(), PgError> {
+    pub(crate) async fn set_search_path(&mut self, schemas: &[&str]) -> Result<(), PgError> {
         let path: Vec<String> = schemas.iter().map(|schema| ident(schema)).collect();
         let sql = format!(
             "SELECT pg_catalog.set_config('search_path', {}, false)",
@@ -152,12 +152,12 @@ impl PgSession {
     }
 
     /// Runs a statement with the default timeout, and returns the number of affected rows.
-    pub async fn run(&mut self, sql: &str) -> Result<u64, PgError> {
+    pub(crate) async fn run(&mut self, sql: &str) -> Result<u64, PgError> {
         self.run_within(sql, limits::STATEMENT_DEADLINE_MS).await
     }
 
     /// Runs a statement and returns the number of affected rows. A timeout closes the session.
-    pub async fn run_within(&mut self, sql: &str, deadline_ms: u64) -> Result<u64, PgError> {
+    pub(crate) async fn run_within(&mut self, sql: &str, deadline_ms: u64) -> Result<u64, PgError> {
         let sql = &*adapt_statements(sql, self.server.version_num);
         self.track_transaction(sql);
         let conn = self.begin_statement()?;
@@ -168,7 +168,7 @@ impl PgSession {
 
     /// Runs statements in one round trip, up to the first error, and returns one output for each. An
     /// element may hold several statements if none of them ends a transaction.
-    pub async fn run_statements(
+    pub(crate) async fn run_statements(
         &mut self,
         statements: &[String],
         deadline_ms: u64,
@@ -219,12 +219,12 @@ impl PgSession {
     }
 
     /// Runs a query with a small result under the default timeout, and returns all rows as text.
-    pub async fn rows(&mut self, sql: &str) -> Result<Vec<TextRow>, PgError> {
+    pub(crate) async fn rows(&mut self, sql: &str) -> Result<Vec<TextRow>, PgError> {
         self.rows_within(sql, limits::STATEMENT_DEADLINE_MS).await
     }
 
     /// Runs a query with a small result under the given timeout, and returns all rows as text.
-    pub async fn rows_within(
+    pub(crate) async fn rows_within(
         &mut self,
         sql: &str,
         deadline_ms: u64,
@@ -239,20 +239,23 @@ impl PgSession {
     }
 
     /// Runs a query and returns its first row.
-    pub async fn row(&mut self, sql: &str) -> Result<Option<TextRow>, PgError> {
+    pub(crate) async fn row(&mut self, sql: &str) -> Result<Option<TextRow>, PgError> {
         Ok(self.rows(sql).await?.into_iter().next())
     }
 
     /// Runs a query and returns the first column of its first row, or `None` for NULL or an empty
     /// result.
-    pub async fn scalar(&mut self, sql: &str) -> Result<Option<String>, PgError> {
+    pub(crate) async fn scalar(&mut self, sql: &str) -> Result<Option<String>, PgError> {
         let row = self.row(sql).await?;
         Ok(row.and_then(|row| row.into_iter().next().flatten()))
     }
 
     /// Like [`PgSession::scalar`], but also returns `None` if the server does not offer a function
     /// or view of the query. That would abort a transaction, so none may be open.
-    pub async fn scalar_if_available(&mut self, sql: &str) -> Result<Option<String>, PgError> {
+    pub(crate) async fn scalar_if_available(
+        &mut self,
+        sql: &str,
+    ) -> Result<Option<String>, PgError> {
         match self.scalar(sql).await {
             Err(failed) if is_unavailable(&failed.error) => Ok(None),
             result => result,
@@ -260,14 +263,14 @@ impl PgSession {
     }
 
     /// Returns the cluster's system identifier, if the role can read it with SQL.
-    pub async fn system_identifier(&mut self) -> Result<Option<String>, PgError> {
+    pub(crate) async fn system_identifier(&mut self) -> Result<Option<String>, PgError> {
         let sql = "SELECT system_identifier::text FROM pg_catalog.pg_control_system()";
         self.scalar_if_available(sql).await
     }
 
     /// Takes the connection out of the session for a COPY FROM STDIN.
     /// [`PgSession::restore_connection`] returns it.
-    pub fn take_connection(&mut self) -> Result<DriverConnection, PgError> {
+    pub(crate) fn take_connection(&mut self) -> Result<DriverConnection, PgError> {
         self.track_transaction("COPY");
         self.begin_statement()?;
         self.busy = false;
@@ -278,7 +281,7 @@ impl PgSession {
 
     /// Returns the result of a COPY and puts its connection back, unless the error made the
     /// connection unusable.
-    pub fn restore_connection<T>(
+    pub(crate) fn restore_connection<T>(
         &mut self,
         (conn, ended): (DriverConnection, Result<T, CopyInError>),
     ) -> Result<T, Error> {
@@ -298,13 +301,13 @@ impl PgSession {
     }
 
     /// Returns a timeout error for the operation `what`.
-    pub fn timeout_error(&self, what: &str) -> Error {
+    pub(crate) fn timeout_error(&self, what: &str) -> Error {
         PgError::timed_out(&self.name, what).into()
     }
 
     /// Starts COPY TO STDOUT and returns its raw output. The session cannot run other statements
     /// until the output has been read to its end.
-    pub async fn copy_out(&mut self, sql: &str) -> Result<CopyOutStream<'_>, PgError> {
+    pub(crate) async fn copy_out(&mut self, sql: &str) -> Result<CopyOutStream<'_>, PgError> {
         self.track_transaction(sql);
         let (name, role) = (self.name.clone(), self.role);
         let deadline = Duration::from_millis(self.read_deadline_ms);
@@ -349,7 +352,7 @@ impl PgSession {
 
     /// Returns whether the session can run another statement, which is false after a disconnect or
     /// an interrupted statement.
-    pub fn is_alive(&self) -> bool {
+    pub(crate) fn is_alive(&self) -> bool {
         self.conn.is_some() && !self.busy
     }
 
@@ -404,7 +407,7 @@ impl PgSession {
     }
 
     /// Closes the socket immediately, even if a statement is running.
-    pub fn close(&mut self) {
+    pub(crate) fn close(&mut self) {
         // Dropping the driver's connection neither sends nor waits for anything.
         self.conn = None;
     }
@@ -431,7 +434,7 @@ fn trusted_sql(sql: &str) -> sqlx::RawSql {
 }
 
 /// The output stream of [`PgSession::copy_out`].
-pub struct CopyOutStream<'a> {
+pub(crate) struct CopyOutStream<'a> {
     stream: BoxStream<'a, sqlx::Result<Bytes>>,
     busy: &'a mut bool,
     deadline: Duration,
@@ -442,7 +445,7 @@ pub struct CopyOutStream<'a> {
 impl CopyOutStream<'_> {
     /// Returns the next chunk of data, or `None` at the end, after which the session is usable
     /// again.
-    pub async fn next(&mut self) -> Result<Option<Bytes>, PgError> {
+    pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, PgError> {
         match with_lazy_timeout(self.deadline, self.stream.next()).await {
             Err(_) => Err(PgError::timed_out(&self.name, "COPY TO STDOUT")),
             Ok(Some(Ok(chunk))) => Ok(Some(chunk)),

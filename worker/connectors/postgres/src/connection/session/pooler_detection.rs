@@ -34,7 +34,7 @@ fn detection_lock(name: &str) -> Arc<tokio::sync::Mutex<()>> {
 }
 
 /// Returns whether the endpoint `name` has been verified to provide dedicated server sessions.
-pub fn has_dedicated_sessions(name: &str) -> bool {
+pub(crate) fn has_dedicated_sessions(name: &str) -> bool {
     let own = DEDICATED_ENDPOINTS
         .lock()
         .unwrap_or_else(PoisonError::into_inner);
@@ -43,7 +43,7 @@ pub fn has_dedicated_sessions(name: &str) -> bool {
 
 /// Fails if the unconfigured connection `conn` shares its server session with other clients.
 /// `other` opens a second connection for comparison.
-pub async fn reject_transaction_pooler(
+pub(crate) async fn reject_transaction_pooler(
     name: &str,
     conn: &mut DriverConnection,
     other: impl Future<Output = Result<DriverConnection, PgError>>,

@@ -31,7 +31,7 @@ const HAS_EVENT_TRIGGERS: &str = "EXISTS (SELECT FROM pg_catalog.pg_event_trigge
 impl PgSession {
     /// Keeps the user's event triggers from firing for this session's DDL. A row that an audit trigger
     /// writes on the inactive side would collide with a replicated one.
-    pub async fn suppress_event_triggers(&mut self) -> Result<(), PgError> {
+    pub(crate) async fn suppress_event_triggers(&mut self) -> Result<(), PgError> {
         if self.server.has_event_triggers {
             self.try_replica_role().await?;
         }
@@ -39,7 +39,7 @@ impl PgSession {
     }
 
     /// Sets `session_replication_role` if the account may.
-    pub async fn try_replica_role(&mut self) -> Result<(), PgError> {
+    pub(crate) async fn try_replica_role(&mut self) -> Result<(), PgError> {
         match self.run("SET session_replication_role = replica").await {
             Err(failed) if failed.is_fatal() => Err(failed),
             _ => Ok(()),
@@ -154,7 +154,7 @@ impl PgSession {
 
     /// Returns the statement that releases advisory locks and flushes statistics, as a disconnect
     /// would. Write detection on the target relies on the statistics.
-    pub fn cleanup_sql(&self) -> &'static str {
+    pub(crate) fn cleanup_sql(&self) -> &'static str {
         if self.server.has(Feature::StatisticsFlush) {
             "SELECT pg_catalog.pg_advisory_unlock_all(), pg_catalog.pg_stat_force_next_flush()"
         } else {

@@ -29,7 +29,7 @@ const SASL_CONTINUE: u32 = 11;
 const SASL_FINAL: u32 = 12;
 
 /// Completes the authentication exchange that begins with the server's `request`.
-pub async fn authenticate(
+pub(super) async fn authenticate(
     wire: &mut BufferedSocket,
     link: &PostgresConnectOptions,
     request: &[u8],

@@ -3,7 +3,7 @@
 //! [`Relay`], so they never see the host name or the password.
 
 mod authentication;
-pub mod replication_relay;
+pub(crate) mod replication_relay;
 
 use std::io;
 use std::net::IpAddr;
@@ -27,7 +27,7 @@ use super::version::ServerVersion;
 use crate::error::{PgError, classify, classify_response};
 
 /// The port in the name of a relay's socket file.
-pub const RELAY_PORT: u16 = 5432;
+pub(crate) const RELAY_PORT: u16 = 5432;
 /// Size of a protocol message header: one type byte and a four-byte length.
 const HEADER_BYTES: usize = 5;
 const MAX_STARTUP_BYTES: usize = 1 << 20;
@@ -37,7 +37,7 @@ const INVALID_AUTHORIZATION: &str = "28000";
 
 /// The resolved connection settings of an endpoint.
 #[derive(Clone)]
-pub struct PostgresConnectOptions {
+pub(crate) struct PostgresConnectOptions {
     /// A host name, an IP address or a socket directory.
     pub host: String,
     /// `hostaddr`: if set, `host` is used only for TLS.
@@ -54,7 +54,7 @@ pub struct PostgresConnectOptions {
 
 /// The kind of commands that a connection accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Protocol {
+pub(crate) enum Protocol {
     Sql,
     /// Logical replication.
     Replication,
@@ -63,7 +63,7 @@ pub enum Protocol {
 }
 
 /// The cause of a failed connection attempt.
-pub enum ConnectError {
+pub(crate) enum ConnectError {
     Client(sqlx::Error),
     /// The body of the server's ErrorResponse.
     Server(Vec<u8>),
@@ -76,7 +76,7 @@ impl From<io::Error> for ConnectError {
 }
 
 impl ConnectError {
-    pub fn classify(&self, endpoint: &str, role: Role) -> PgError {
+    pub(crate) fn classify(&self, endpoint: &str, role: Role) -> PgError {
         match self {
             ConnectError::Client(error) => classify(error, endpoint, role),
             ConnectError::Server(body) => classify_response(body, endpoint, role),
@@ -90,14 +90,14 @@ impl ConnectError {
 }
 
 /// An authenticated connection that is ready for a query.
-pub struct AuthenticatedConnection {
+pub(crate) struct AuthenticatedConnection {
     pub wire: BufferedSocket,
     /// The messages that followed authentication.
     greeting: Vec<Vec<u8>>,
 }
 
 /// A connection of the SQL driver. Dropping it closes the socket.
-pub struct DriverConnection {
+pub(crate) struct DriverConnection {
     driver: PgConnection,
     _relay: Relay,
     /// The process ID in the BackendKeyData message. A pooler invents one.
@@ -121,22 +121,22 @@ impl DerefMut for DriverConnection {
 
 impl PostgresConnectOptions {
     /// Returns the host name, IP address or socket directory to connect to.
-    pub fn destination(&self) -> String {
+    pub(crate) fn destination(&self) -> String {
         self.address
             .map_or_else(|| self.host.clone(), |address| address.to_string())
     }
 
-    pub fn host_and_port(&self) -> String {
+    pub(crate) fn host_and_port(&self) -> String {
         format!("{}:{}", self.destination(), self.port)
     }
 
     /// Returns `user@host:port/database`, for messages.
-    pub fn name(&self) -> String {
+    pub(crate) fn name(&self) -> String {
         format!("{}@{}/{}", self.user, self.host_and_port(), self.database)
     }
 
     /// Connects and authenticates with the current password. The caller sets the deadline.
-    pub async fn connect(
+    pub(crate) async fn connect(
         &self,
         protocol: Protocol,
     ) -> Result<AuthenticatedConnection, ConnectError> {
@@ -165,7 +165,7 @@ impl PostgresConnectOptions {
     }
 
     /// Connects, and hands the connection to the SQL driver.
-    pub async fn connect_driver(&self) -> Result<DriverConnection, ConnectError> {
+    pub(crate) async fn connect_driver(&self) -> Result<DriverConnection, ConnectError> {
         let connection = self.connect(Protocol::Sql).await?;
         let key_data = connection
             .greeting
@@ -249,7 +249,7 @@ impl PostgresConnectOptions {
 
 impl AuthenticatedConnection {
     /// Returns the major version that the server announced. A proxy that announces none is taken to be current.
-    pub fn version(&self) -> ServerVersion {
+    pub(crate) fn version(&self) -> ServerVersion {
         let mut parameters = self.greeting.iter().filter(|message| message[0] == b'S');
         let text = parameters
             .find_map(|message| message[HEADER_BYTES..].strip_prefix(b"server_version\0"));
@@ -259,7 +259,7 @@ impl AuthenticatedConnection {
 
     /// Returns a socket directory for a driver, and a future that completes once the driver has connected there. To
     /// the driver, the relay looks like a server that requires no password. Only a replication connection has `flush`.
-    pub fn relay(
+    pub(crate) fn relay(
         self,
         flush: Option<FlushReport>,
     ) -> io::Result<(PathBuf, impl Future<Output = io::Result<Relay>>)> {
@@ -283,7 +283,7 @@ impl AuthenticatedConnection {
 }
 
 /// Receives the next message, including its header. Skips notices.
-pub async fn receive(wire: &mut BufferedSocket) -> Result<Vec<u8>, ConnectError> {
+pub(crate) async fn receive(wire: &mut BufferedSocket) -> Result<Vec<u8>, ConnectError> {
     loop {
         let length = wait_for_message(wire, 1).await?;
         let mut message = wire.buffered()[..length].to_vec();

@@ -28,10 +28,10 @@ const FLUSH_POSITION: Range<usize> = 14..22;
 
 /// The flush position to report once, with START_REPLICATION or the next status update.
 #[derive(Clone, Default)]
-pub struct FlushReport(Arc<AtomicU64>);
+pub(crate) struct FlushReport(Arc<AtomicU64>);
 
 impl FlushReport {
-    pub fn request(&self, lsn: u64) {
+    pub(crate) fn request(&self, lsn: u64) {
         self.0.store(lsn, Ordering::Relaxed);
     }
 

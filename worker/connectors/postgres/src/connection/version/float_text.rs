@@ -27,12 +27,12 @@ type LocatedByte = (u8, usize);
 
 /// The paths to the floating-point numbers of each column, by zero-based column position.
 #[derive(Clone, Debug, Default)]
-pub struct FloatColumns(BTreeMap<usize, Vec<Vec<Step>>>);
+pub(crate) struct FloatColumns(BTreeMap<usize, Vec<Vec<Step>>>);
 
 impl FloatColumns {
     /// Returns the query whose only value [`FloatColumns::parse`] takes. `types` is an SQL array of
     /// the columns' type OIDs.
-    pub fn query(types: &str) -> String {
+    pub(crate) fn query(types: &str) -> String {
         format!(
             "WITH RECURSIVE part(type, path) AS (SELECT type, (no - 1)::text FROM unnest({types}) WITH \
              ORDINALITY c(type, no) UNION ALL SELECT n.type, p.path || n.step FROM part p JOIN pg_type t \
@@ -47,7 +47,7 @@ impl FloatColumns {
         )
     }
 
-    pub fn parse(paths: Option<String>) -> FloatColumns {
+    pub(crate) fn parse(paths: Option<String>) -> FloatColumns {
         let mut columns = FloatColumns::default();
         for path in paths.unwrap_or_default().split(',') {
             let mut words = path.split(' ');
@@ -64,18 +64,23 @@ impl FloatColumns {
         columns
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// Rewrites a line of COPY text.
-    pub fn rewrite_line(&self, line: &[u8]) -> Vec<u8> {
+    pub(crate) fn rewrite_line(&self, line: &[u8]) -> Vec<u8> {
         let cells = line.split(|byte| *byte == b'\t').enumerate();
         Vec::from_iter(cells.map(|(column, cell)| self.rewrite(column, cell, true))).join(&b'\t')
     }
 
     /// Rewrites the text of one value, which has the backslash escapes of COPY if `is_escaped`.
-    pub fn rewrite<'a>(&self, column: usize, text: &'a [u8], is_escaped: bool) -> Cow<'a, [u8]> {
+    pub(crate) fn rewrite<'a>(
+        &self,
+        column: usize,
+        text: &'a [u8],
+        is_escaped: bool,
+    ) -> Cow<'a, [u8]> {
         let Some(paths) = self.0.get(&column) else {
             return Cow::Borrowed(text);
         };

@@ -3,8 +3,8 @@
 //! Code whose behavior depends on the version asks for a [`Feature`]. Catalog queries are written for
 //! PostgreSQL 14, and sessions adapt them to older servers with the table in [`query_rewrite`].
 
-pub mod float_text;
-pub mod query_rewrite;
+pub(crate) mod float_text;
+pub(crate) mod query_rewrite;
 
 use common::base::error_code::{Code, Failure};
 use common::spec::job::JobSpec;
@@ -12,11 +12,11 @@ use connector_base::Role;
 
 /// A server's `server_version_num`, such as 150020 for 15.20.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct ServerVersion(pub u32);
+pub(crate) struct ServerVersion(pub u32);
 
 /// A capability that a server has from some major version on.
 #[derive(Clone, Copy, Debug)]
-pub enum Feature {
+pub(crate) enum Feature {
     /// Sterna reads the server.
     Source,
     /// Publications and `pgoutput`, which CDC and reverse replication need.
@@ -106,7 +106,7 @@ impl Feature {
 
 impl ServerVersion {
     /// Reads the major version from a `server_version` such as `9.6.24` or `18beta1`.
-    pub fn parse(text: &str) -> Option<ServerVersion> {
+    pub(crate) fn parse(text: &str) -> Option<ServerVersion> {
         let mut numbers = text
             .split(|c: char| !c.is_ascii_digit())
             .map(|number| number.parse::<u8>().ok().map(u32::from));
@@ -115,13 +115,13 @@ impl ServerVersion {
         Some(ServerVersion(major * 10_000 + minor * 100))
     }
 
-    pub fn has(self, feature: Feature) -> bool {
+    pub(crate) fn has(self, feature: Feature) -> bool {
         self.0 >= feature.first_version()
     }
 
     /// Whether a standby's exported snapshots always list the transactions in progress. Earlier
     /// minor releases omit them all once one has more than 64 subtransactions.
-    pub fn exports_standby_snapshots(self) -> bool {
+    pub(crate) fn exports_standby_snapshots(self) -> bool {
         let first_minor = match self.0 / 10_000 {
             ..14 => return false,
             14 => 25,
@@ -136,7 +136,7 @@ impl ServerVersion {
 
     /// Fails if the server is too old for its `role` in the job. A former source also serves as the
     /// target of reverse replication and repairs.
-    pub fn ensure_supported(self, role: Role, spec: &JobSpec) -> Result<(), Failure> {
+    pub(crate) fn ensure_supported(self, role: Role, spec: &JobSpec) -> Result<(), Failure> {
         let is_copy =
             spec.purpose.is_migration() && spec.reverse.is_none() && spec.reload.is_none();
         match role {
@@ -147,7 +147,7 @@ impl ServerVersion {
     }
 
     /// Fails unless the server has `feature`. `purpose` continues the phrase "is not supported".
-    pub fn require(self, feature: Feature, purpose: &str) -> Result<(), Failure> {
+    pub(crate) fn require(self, feature: Feature, purpose: &str) -> Result<(), Failure> {
         if self.has(feature) {
             return Ok(());
         }

@@ -160,7 +160,7 @@ const BEFORE_10: &[Rule] = &[
 ];
 
 /// Returns the statements in `sql` in a form that the server understands.
-pub fn adapt_statements(sql: &str, version: ServerVersion) -> Cow<'_, str> {
+pub(crate) fn adapt_statements(sql: &str, version: ServerVersion) -> Cow<'_, str> {
     let is_query = |sql: &str| {
         ["SELECT ", "WITH "]
             .iter()
@@ -180,7 +180,7 @@ pub fn adapt_statements(sql: &str, version: ServerVersion) -> Cow<'_, str> {
 }
 
 /// Adapts a query or expression that becomes part of another kind of statement.
-pub fn adapt_fragment(sql: &str, version: ServerVersion) -> String {
+pub(crate) fn adapt_fragment(sql: &str, version: ServerVersion) -> String {
     let rules = RULES.iter().filter(|(first, _)| version.0 < *first);
     rules.fold(sql.to_owned(), |sql, (_, rules)| apply_rules(&sql, rules))
 }

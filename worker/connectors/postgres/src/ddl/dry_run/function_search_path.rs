@@ -47,7 +47,7 @@ impl FunctionUse {
 
 /// Calls the newly created functions (`functions`) under the restricted `search_path`, and returns
 /// the planned objects whose function fails. Must run in a transaction that will be rolled back.
-pub async fn find_search_path_failures(
+pub(crate) async fn find_search_path_failures(
     ddl: &mut DdlSession,
     plan: &Plan,
     functions: &[&str],

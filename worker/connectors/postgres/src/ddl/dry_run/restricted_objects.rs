@@ -21,7 +21,7 @@ use crate::error::PgError;
 const INSUFFICIENT_PRIVILEGE: &str = "42501";
 
 /// Implements `TargetConnector::object_obstacles`.
-pub async fn find_obstacles(
+pub(crate) async fn find_obstacles(
     host: &PgEndpoint,
     spec: &JobSpec,
     objects: &[SchemaObject],

@@ -30,7 +30,7 @@ impl StagedTable {
     }
 
     /// An event trigger that logs DDL must not write to the inactive side.
-    pub fn create_sql(&self) -> String {
+    pub(super) fn create_sql(&self) -> String {
         let block = format!(
             "BEGIN {WITHOUT_TRIGGERS} CREATE TEMPORARY TABLE {} ON COMMIT DROP AS SELECT {} FROM {} WITH NO \
              DATA; {WITH_TRIGGERS} END",
@@ -41,7 +41,7 @@ impl StagedTable {
         format!("DO {}", quote_literal(&block))
     }
 
-    pub fn insert_sql(&self, page: &RowPage) -> String {
+    pub(crate) fn insert_sql(&self, page: &RowPage) -> String {
         let rows = page.iter().map(|row| {
             let cells = row.iter().zip(&self.merge.table.columns);
             let values = cells.map(|(cell, column)| match cell {
@@ -58,7 +58,7 @@ impl StagedTable {
     }
 
     /// Returns the query for the owner tags of the staged rows.
-    pub fn tags_sql(&self) -> String {
+    pub(crate) fn tags_sql(&self) -> String {
         format!("SELECT DISTINCT {} FROM {} t", self.tag(), self.stage)
     }
 
@@ -120,7 +120,7 @@ impl StagedTable {
     }
 
     /// Returns the PL/pgSQL that deletes the job's rows which are not staged.
-    pub fn delete_block(&self) -> String {
+    pub(crate) fn delete_block(&self) -> String {
         if self.config.is_sequence || self.merge.mode != MergeMode::Mirror {
             return String::new();
         }
@@ -153,7 +153,7 @@ impl StagedTable {
     }
 
     /// Returns the PL/pgSQL that writes the staged rows and compares the result with them.
-    pub fn write_block(&self, is_trial: bool) -> String {
+    pub(super) fn write_block(&self, is_trial: bool) -> String {
         if self.config.is_sequence {
             return self.sequence_block(is_trial);
         }
@@ -210,7 +210,7 @@ impl StagedTable {
 
     /// Returns the PL/pgSQL that advances the sequences of the table's columns past its rows. Some
     /// extensions, such as postgis_topology 3.3, register a table but not its sequence.
-    pub fn owned_sequences_block(&self) -> String {
+    pub(crate) fn owned_sequences_block(&self) -> String {
         let relation = quote_literal(&self.config.relation);
         format!(
             "DECLARE owned record; BEGIN FOR owned IN SELECT a.attname, q.seqrelid::regclass AS id FROM \

@@ -198,7 +198,7 @@ pub(super) fn resume_trial(table: &ConfigTable) -> String {
 }
 
 /// Resumes the jobs that Sterna has paused.
-pub async fn resume(session: &mut PgSession) -> Result<()> {
+pub(crate) async fn resume(session: &mut PgSession) -> Result<()> {
     let any = "SELECT 1::text FROM pg_extension WHERE extname IN ('pg_cron', 'pg_partman') LIMIT 1";
     if session.scalar(any).await?.is_none() {
         return Ok(());

@@ -37,8 +37,9 @@ use crate::connection::version::{Feature, ServerVersion};
 
 /// Statement that restores the database's `lc_monetary`, which determines the scale of `money`
 /// values.
-pub const RESET_MONEY_LOCALE: &str = "RESET lc_monetary";
-pub const BEGIN_SNAPSHOT: &str = "BEGIN TRANSACTION ISOLATION LEVEL REPEATABLE READ READ ONLY";
+pub(crate) const RESET_MONEY_LOCALE: &str = "RESET lc_monetary";
+pub(crate) const BEGIN_SNAPSHOT: &str =
+    "BEGIN TRANSACTION ISOLATION LEVEL REPEATABLE READ READ ONLY";
 /// Query for the current snapshot. As the first statement of a transaction, it establishes the
 /// snapshot for all later reads.
 /// Returns no row on a standby, whose snapshots do not list the open transactions.
@@ -51,10 +52,10 @@ pub(super) const TOLERATES_DAMAGE: &str = "(pg_catalog.current_setting('zero_dam
 const INITIAL_ROW_BYTES: usize = 1 << 10;
 /// Round-trip time per portion in a throttled transfer. Each multiple of this latency adds one more
 /// portion per request.
-pub const LATENCY_STEP: Duration = Duration::from_millis(2);
+pub(crate) const LATENCY_STEP: Duration = Duration::from_millis(2);
 
 /// The [`SourceReader`] for PostgreSQL tables.
-pub struct PostgresReader {
+pub(crate) struct PostgresReader {
     counts: NullCheck,
     /// The active read, or `None` once all rows have been returned.
     transport: Option<ReadTransport>,
@@ -113,7 +114,7 @@ struct CopyOutDecoder {
 }
 
 impl PostgresReader {
-    pub async fn open(host: &PgEndpoint, request: &ReadRequest) -> Result<PostgresReader> {
+    pub(crate) async fn open(host: &PgEndpoint, request: &ReadRequest) -> Result<PostgresReader> {
         if let Some(rows) = PgBulkConnection::open(host, Role::Source).await {
             let reader = PostgresReader::on_bulk(rows, host, request, false).await?;
             // A standby's snapshot takes several statements, for which the SQL driver is needed.
@@ -127,7 +128,7 @@ impl PostgresReader {
 
     /// Makes a binary read cheaper for the server. Not for rows that are copied: text output ends at
     /// a NUL byte in a corrupt string, which the target would otherwise reject.
-    pub fn request_strings_as_text(&mut self, request: &ReadRequest) {
+    pub(crate) fn request_strings_as_text(&mut self, request: &ReadRequest) {
         if let Some(ReadTransport::Bulk(read)) = &mut self.transport
             && let Some(formats) = &mut read.formats
         {
@@ -137,7 +138,7 @@ impl PostgresReader {
 
     /// Creates a reader on a bulk connection. If `in_transaction` is set, the caller has begun the
     /// transaction and the reader commits it.
-    pub async fn on_bulk(
+    pub(crate) async fn on_bulk(
         mut rows: PgBulkConnection,
         host: &PgEndpoint,
         request: &ReadRequest,
@@ -184,7 +185,7 @@ impl PostgresReader {
 
     /// Creates a reader on a driver session. Any transaction stays open for the lifetime of the
     /// session.
-    pub async fn on_session(
+    pub(crate) async fn on_session(
         mut session: impl DerefMut<Target = PgSession> + Send + 'static,
         host: &PgEndpoint,
         request: &ReadRequest,
@@ -273,7 +274,7 @@ pub(super) fn range_conditions(host: &PgEndpoint, request: &ReadRequest) -> Vec<
 }
 
 /// Reads the rows that match each of `conditions`, in the session's open transaction.
-pub async fn read_matching_rows(
+pub(crate) async fn read_matching_rows(
     session: &mut PgSession,
     host: &PgEndpoint,
     request: &ReadRequest,

@@ -12,7 +12,7 @@ use crate::read::key_sampling::ctid_bounds;
 
 /// Counts the rows of the requested ranges, in the session's transaction if one is open. Implements
 /// `Connector::count_rows`.
-pub async fn count_on_session(
+pub(crate) async fn count_on_session(
     session: &mut PgSession,
     host: &PgEndpoint,
     request: &ReadRequest,
@@ -26,12 +26,12 @@ pub async fn count_on_session(
 }
 
 /// Implements `Connector::count_table`.
-pub async fn count_table(host: &PgEndpoint, request: &ReadRequest) -> Result<u64> {
+pub(crate) async fn count_table(host: &PgEndpoint, request: &ReadRequest) -> Result<u64> {
     Ok(count_in_snapshot(host, request, &[]).await?.table_rows)
 }
 
 /// Implements `Connector::count_coverage`.
-pub async fn count_coverage(host: &PgEndpoint, request: &ReadRequest) -> Result<Coverage> {
+pub(crate) async fn count_coverage(host: &PgEndpoint, request: &ReadRequest) -> Result<Coverage> {
     count_in_snapshot(host, request, &range_count_queries(host, request)).await
 }
 
@@ -91,7 +91,7 @@ fn table_count_query(host: &PgEndpoint, request: &ReadRequest) -> String {
 }
 
 /// Returns a query whose only row has the row count of each table.
-pub fn table_counts_sql(host: &PgEndpoint, requests: &[ReadRequest]) -> String {
+pub(crate) fn table_counts_sql(host: &PgEndpoint, requests: &[ReadRequest]) -> String {
     let counts = Vec::from_iter(requests.iter().map(|request| {
         let rows = request
             .condition
@@ -106,7 +106,7 @@ pub fn table_counts_sql(host: &PgEndpoint, requests: &[ReadRequest]) -> String {
 }
 
 /// Implements `Connector::count_with_nulls`.
-pub async fn count_tables(
+pub(crate) async fn count_tables(
     session: &mut PgSession,
     host: &PgEndpoint,
     requests: &[ReadRequest],

@@ -22,7 +22,7 @@ use crate::connection::session::{SqliteErrorContext, SqliteSession, quote};
 use crate::connection::value_types::{SqliteParams, SqliteValue, SqliteValueRef};
 
 /// The [`SourceReader`] for SQLite. Dropping it aborts its background task.
-pub struct SqliteReader {
+pub(crate) struct SqliteReader {
     counts: NullCheck,
     batches: batch_channel::BatchReceiver,
     snapshot: Option<String>,
@@ -32,7 +32,7 @@ pub struct SqliteReader {
 impl SqliteReader {
     /// Starts reading. In WAL mode, where readers do not block writers, all ranges are read in one
     /// snapshot so that no row can move between ranges.
-    pub async fn start(
+    pub(crate) async fn start(
         mut session: SqliteSession,
         request: ReadRequest,
         wide_text: bool,
@@ -62,7 +62,7 @@ impl SqliteReader {
     }
 
     /// Starts reading in the open transaction of a snapshot's session.
-    pub async fn start_in_snapshot(
+    pub(crate) async fn start_in_snapshot(
         mut session: BorrowedSession<SqliteSession>,
         request: ReadRequest,
         wide_text: bool,
@@ -226,7 +226,7 @@ pub(crate) fn request_clause(
 
 /// Builds the `WHERE` clause for a half-open key range. Bounds are passed as parameters, which have
 /// no affinity, so the comparison uses the column's affinity and collation, as the index does.
-pub fn range_clause(
+pub(crate) fn range_clause(
     table: &TableSchema,
     key: &RangeKey,
     range: &KeyRange,
@@ -269,7 +269,7 @@ pub fn range_clause(
 
 /// Builds a comparison such as `(s."a", s."b") >= (?, ?)` and appends the values of `bound` to
 /// `arguments`.
-pub fn bound_condition(
+pub(crate) fn bound_condition(
     key: &[String],
     bound: &KeyBound,
     comparison: &str,
@@ -304,7 +304,7 @@ pub fn bound_condition(
 }
 
 /// Encodes a key value as the text of a range bound. Returns `None` for NULL and for invalid UTF-8.
-pub fn encode_bound(stored: SqliteValueRef<'_>) -> Option<String> {
+pub(crate) fn encode_bound(stored: SqliteValueRef<'_>) -> Option<String> {
     match stored {
         SqliteValueRef::Null => None,
         SqliteValueRef::Int(int) => Some(format!("i{int}")),

@@ -9,7 +9,7 @@ use super::request_clause;
 use crate::connection::session::{SqliteParams, SqliteSession, quote};
 
 /// Counts the rows in the key ranges of `request`, within the session's transaction if one is open.
-pub async fn count_in_ranges(
+pub(crate) async fn count_in_ranges(
     session: &mut SqliteSession,
     request: &ReadRequest,
 ) -> Result<ServerCounts> {
@@ -22,7 +22,10 @@ pub async fn count_in_ranges(
 }
 
 /// Counts the rows of the whole table and of the requested key ranges in one snapshot.
-pub async fn count_coverage(mut session: SqliteSession, request: &ReadRequest) -> Result<Coverage> {
+pub(crate) async fn count_coverage(
+    mut session: SqliteSession,
+    request: &ReadRequest,
+) -> Result<Coverage> {
     session.begin_read().await?;
     let coverage = Coverage {
         table_rows: count_where(&mut session, request, "", SqliteParams::default()).await?[0],

@@ -134,7 +134,7 @@ impl ApplyBuffer<'_> {
     }
 
     /// Runs and commits any scheduled orphan cleanup. The buffer must be empty.
-    pub async fn clean_up_orphans(&mut self, source: &dyn CdcSource) -> Result<()> {
+    pub(crate) async fn clean_up_orphans(&mut self, source: &dyn CdcSource) -> Result<()> {
         let (ctx, mut writer) = (self.ctx, self.cascade_writer());
         let stale = Box::pin(reused_keys::stale_tables(ctx, &mut writer)).await?;
         if orphan_row_cleanup::clean_up(&mut writer, source).await? || !stale.is_empty() {

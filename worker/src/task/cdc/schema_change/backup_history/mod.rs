@@ -31,7 +31,7 @@ const CHANGES_MAX: usize = 1_000;
 
 /// What a CDC task knows about the schema of the backup that it writes.
 #[derive(Default)]
-pub struct BackupHistory {
+pub(crate) struct BackupHistory {
     /// The source's tables at the last poll, which precedes the end of the backup.
     pub source_tables: Option<Vec<TableSchema>>,
     /// The archived definitions from which the backup starts, by source name.

@@ -226,7 +226,7 @@ pub(super) struct Statement<'a, W> {
 }
 
 impl<'a, W: TableWriter> Statement<'a, W> {
-    pub fn new(table: &'a BatchTable<'a, W>, operation: Operation<'a>) -> Result<Self> {
+    pub(super) fn new(table: &'a BatchTable<'a, W>, operation: Operation<'a>) -> Result<Self> {
         Ok(Statement {
             table,
             operation,
@@ -235,7 +235,7 @@ impl<'a, W: TableWriter> Statement<'a, W> {
         })
     }
 
-    pub fn update(table: &'a BatchTable<'a, W>, rows: &'a [RowCells<'a>]) -> Result<Self> {
+    pub(super) fn update(table: &'a BatchTable<'a, W>, rows: &'a [RowCells<'a>]) -> Result<Self> {
         Ok(Statement {
             table,
             operation: Operation::Rows(RowOperation::Insert, rows),
@@ -245,7 +245,7 @@ impl<'a, W: TableWriter> Statement<'a, W> {
     }
 
     /// Returns the rows of an update whose row count does not show that they existed.
-    pub fn uncounted_rows(&self) -> Option<&'a [RowCells<'a>]> {
+    pub(crate) fn uncounted_rows(&self) -> Option<&'a [RowCells<'a>]> {
         match self.operation {
             Operation::Rows(_, rows) if self.is_update => {
                 (!self.table.writer.counts_updated_rows(rows.len())).then_some(rows)
@@ -255,7 +255,7 @@ impl<'a, W: TableWriter> Statement<'a, W> {
     }
 
     /// Returns whether the statement's duration may depend on the size of its table.
-    pub fn may_scan(&self) -> bool {
+    pub(super) fn may_scan(&self) -> bool {
         match self.operation {
             Operation::Truncate => true,
             Operation::Rows(RowOperation::Insert, _) if !self.is_update => false,
@@ -264,7 +264,7 @@ impl<'a, W: TableWriter> Statement<'a, W> {
     }
 
     /// Describes the statement's row, if it has exactly one.
-    pub fn describe_row(&self) -> Option<String> {
+    pub(super) fn describe_row(&self) -> Option<String> {
         let writer = self.table.writer;
         let key = match self.operation {
             Operation::Patch(patch) => patch_key(patch),
@@ -276,7 +276,7 @@ impl<'a, W: TableWriter> Statement<'a, W> {
     }
 
     /// Fails unless the statement affected the expected rows and stored every value unchanged.
-    pub fn check(&self, counts: StatementCounts) -> Result<()> {
+    pub(super) fn check(&self, counts: StatementCounts) -> Result<()> {
         let strict = self.table.strict;
         let (expected, stores_values) = match self.operation {
             Operation::Truncate => return Ok(()),

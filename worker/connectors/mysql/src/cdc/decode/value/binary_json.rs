@@ -30,7 +30,7 @@ const DATETIME: u8 = 12;
 const DECIMAL: u8 = 246;
 
 /// Appends a binary JSON document as text. Returns `None` if `raw` is malformed.
-pub fn write_json(out: &mut Vec<u8>, raw: &[u8]) -> Option<()> {
+pub(crate) fn write_json(out: &mut Vec<u8>, raw: &[u8]) -> Option<()> {
     match raw.split_first() {
         // The server stores an empty value when a statement ignores a missing value.
         None => out.extend_from_slice(b"null"),

@@ -49,36 +49,36 @@ impl std::fmt::Display for BinlogEncoding {
 }
 
 // Binlog column type codes. 140 and 141 are specific to MariaDB.
-pub const TINY: u8 = 1;
-pub const SHORT: u8 = 2;
-pub const LONG: u8 = 3;
-pub const FLOAT: u8 = 4;
-pub const DOUBLE: u8 = 5;
-pub const TIMESTAMP: u8 = 7;
+pub(crate) const TINY: u8 = 1;
+pub(crate) const SHORT: u8 = 2;
+pub(crate) const LONG: u8 = 3;
+pub(super) const FLOAT: u8 = 4;
+pub(super) const DOUBLE: u8 = 5;
+pub(super) const TIMESTAMP: u8 = 7;
 pub const LONGLONG: u8 = 8;
-pub const INT24: u8 = 9;
-pub const DATE: u8 = 10;
-pub const TIME: u8 = 11;
-pub const DATETIME: u8 = 12;
-pub const YEAR: u8 = 13;
-pub const NEWDATE: u8 = 14;
-pub const VARCHAR: u8 = 15;
-pub const BIT: u8 = 16;
+pub(crate) const INT24: u8 = 9;
+pub(super) const DATE: u8 = 10;
+pub(super) const TIME: u8 = 11;
+pub(super) const DATETIME: u8 = 12;
+pub(super) const YEAR: u8 = 13;
+pub(crate) const NEWDATE: u8 = 14;
+pub(super) const VARCHAR: u8 = 15;
+pub(super) const BIT: u8 = 16;
 /// Type code of a UTC timestamp with fractional seconds.
 pub const TIMESTAMP2: u8 = 17;
-pub const DATETIME2: u8 = 18;
-pub const TIME2: u8 = 19;
-pub const BLOB_COMPRESSED: u8 = 140;
-pub const VARCHAR_COMPRESSED: u8 = 141;
-pub const VECTOR: u8 = 242;
-pub const JSON: u8 = 245;
-pub const NEWDECIMAL: u8 = 246;
-pub const ENUM: u8 = 247;
-pub const SET: u8 = 248;
-pub const BLOB: u8 = 252;
-pub const VAR_STRING: u8 = 253;
-pub const STRING: u8 = 254;
-pub const GEOMETRY: u8 = 255;
+pub(crate) const DATETIME2: u8 = 18;
+pub(crate) const TIME2: u8 = 19;
+pub(crate) const BLOB_COMPRESSED: u8 = 140;
+pub(crate) const VARCHAR_COMPRESSED: u8 = 141;
+pub(super) const VECTOR: u8 = 242;
+pub(super) const JSON: u8 = 245;
+pub(crate) const NEWDECIMAL: u8 = 246;
+pub(super) const ENUM: u8 = 247;
+pub(super) const SET: u8 = 248;
+pub(super) const BLOB: u8 = 252;
+pub(crate) const VAR_STRING: u8 = 253;
+pub(super) const STRING: u8 = 254;
+pub(crate) const GEOMETRY: u8 = 255;
 
 impl BinlogEncoding {
     /// Consumes one column's metadata from a table map. Returns `None` for an unknown type or
@@ -183,14 +183,14 @@ fn parse_string_metadata([first, second]: [u8; 2]) -> Option<BinlogEncoding> {
     })
 }
 
-pub fn read_le(bytes: &[u8]) -> u64 {
+pub(crate) fn read_le(bytes: &[u8]) -> u64 {
     bytes
         .iter()
         .rev()
         .fold(0, |number, b| number << 8 | u64::from(*b))
 }
 
-pub fn read_be(bytes: &[u8]) -> u64 {
+pub(crate) fn read_be(bytes: &[u8]) -> u64 {
     bytes
         .iter()
         .fold(0, |number, b| number << 8 | u64::from(*b))

@@ -3,12 +3,12 @@
 use std::io::Write;
 
 /// Returns the number of decimal digits in `number`.
-pub fn digit_count(number: u64) -> usize {
+pub(crate) fn digit_count(number: u64) -> usize {
     number.checked_ilog10().map_or(1, |log| log as usize + 1)
 }
 
 /// Appends `number`, padded with leading zeros to at least `width` digits.
-pub fn write_padded(out: &mut Vec<u8>, number: u64, width: usize) {
+pub(crate) fn write_padded(out: &mut Vec<u8>, number: u64, width: usize) {
     let width = width.max(digit_count(number));
     let start = out.len();
     out.resize(start + width, b'0');
@@ -22,11 +22,11 @@ pub fn write_padded(out: &mut Vec<u8>, number: u64, width: usize) {
     }
 }
 
-pub fn write_unsigned(out: &mut Vec<u8>, number: u64) {
+pub(crate) fn write_unsigned(out: &mut Vec<u8>, number: u64) {
     write_padded(out, number, 1);
 }
 
-pub fn write_signed(out: &mut Vec<u8>, number: i64) {
+pub(crate) fn write_signed(out: &mut Vec<u8>, number: i64) {
     if number < 0 {
         out.push(b'-');
     }
@@ -35,7 +35,7 @@ pub fn write_signed(out: &mut Vec<u8>, number: i64) {
 
 /// Appends the shortest text that parses back to `number`, like the server's `my_gcvt`. Magnitudes
 /// outside 1e-15 to 1e15 use an exponent.
-pub fn write_double(out: &mut Vec<u8>, number: f64) {
+pub(crate) fn write_double(out: &mut Vec<u8>, number: f64) {
     let mut text = [0_u8; 40];
     let mut rest = &mut text[..];
     // Never longer than 25 bytes.
@@ -120,14 +120,14 @@ fn round_tie_to_even(number: f64, last: &mut u8, others: usize) {
 const DIGIT_GROUP_BYTES: [usize; 10] = [0, 1, 1, 2, 2, 3, 3, 4, 4, 4];
 
 /// Returns the storage size of a `DECIMAL` with the given precision and scale.
-pub fn decimal_bytes(precision: u8, scale: u8) -> usize {
+pub(crate) fn decimal_bytes(precision: u8, scale: u8) -> usize {
     let part = |n: usize| n / 9 * 4 + DIGIT_GROUP_BYTES[n % 9];
     part(usize::from(precision.saturating_sub(scale))) + part(usize::from(scale))
 }
 
 /// Appends a binary `DECIMAL` as text. `raw` must be [`decimal_bytes`] long. If `padded` is set,
 /// leading zeros are kept, as for `ZEROFILL`.
-pub fn write_decimal(out: &mut Vec<u8>, raw: &[u8], precision: u8, scale: u8, padded: bool) {
+pub(crate) fn write_decimal(out: &mut Vec<u8>, raw: &[u8], precision: u8, scale: u8, padded: bool) {
     let int_digits = usize::from(precision.saturating_sub(scale));
     let scale = usize::from(scale);
     let mask = match raw.first() {

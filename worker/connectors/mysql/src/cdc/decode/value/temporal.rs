@@ -44,7 +44,7 @@ fn write_fraction(out: &mut Vec<u8>, stored: u64, fraction: u8) {
     }
 }
 
-pub fn write_year(out: &mut Vec<u8>, raw: &[u8], two_digits: bool) {
+pub(crate) fn write_year(out: &mut Vec<u8>, raw: &[u8], two_digits: bool) {
     let year = match u64::from(raw[0]) {
         0 => 0,
         after => 1900 + after,
@@ -56,17 +56,17 @@ pub fn write_year(out: &mut Vec<u8>, raw: &[u8], two_digits: bool) {
     }
 }
 
-pub fn write_date(out: &mut Vec<u8>, raw: &[u8]) {
+pub(crate) fn write_date(out: &mut Vec<u8>, raw: &[u8]) {
     let packed = read_le(raw);
     write_ymd(out, packed >> 9, packed >> 5 & 15, packed & 31);
 }
 
 /// Returns the storage size of fractional seconds with the given precision.
-pub fn fraction_bytes(fraction: u8) -> usize {
+pub(crate) fn fraction_bytes(fraction: u8) -> usize {
     usize::from(fraction.div_ceil(2))
 }
 
-pub fn write_datetime(out: &mut Vec<u8>, raw: &[u8], fraction: u8) {
+pub(crate) fn write_datetime(out: &mut Vec<u8>, raw: &[u8], fraction: u8) {
     let (whole, rest) = raw.split_at(5);
     let packed = read_be(whole) & 0x7f_ffff_ffff;
     let (days, seconds) = (packed >> 17, packed & 0x1_ffff);
@@ -77,7 +77,7 @@ pub fn write_datetime(out: &mut Vec<u8>, raw: &[u8], fraction: u8) {
     write_fraction(out, read_be(rest), fraction);
 }
 
-pub fn write_time(out: &mut Vec<u8>, raw: &[u8], fraction: u8) {
+pub(crate) fn write_time(out: &mut Vec<u8>, raw: &[u8], fraction: u8) {
     // The value is stored as an offset from the middle of the range, with the fraction in the last
     // bytes.
     let middle = 1_i64 << (raw.len() * 8 - 1);
@@ -92,7 +92,7 @@ pub fn write_time(out: &mut Vec<u8>, raw: &[u8], fraction: u8) {
     write_fraction(out, packed & ((1 << bits) - 1), fraction);
 }
 
-pub fn write_timestamp(out: &mut Vec<u8>, raw: &[u8], fraction: u8) {
+pub(crate) fn write_timestamp(out: &mut Vec<u8>, raw: &[u8], fraction: u8) {
     let (whole, rest) = raw.split_at(4);
     write_unix_time(out, read_be(whole), read_be(rest), fraction);
 }
@@ -118,15 +118,15 @@ fn write_unix_date(out: &mut Vec<u8>, seconds: u64) {
 
 /// Legacy temporal formats, used by tables created before MySQL 5.6 or by MariaDB with
 /// `mysql56_temporal_format` off.
-pub mod old {
+pub(super) mod old {
     use super::{read_le, write_hms, write_unix_date, write_unix_time, write_ymd};
     use crate::cdc::decode::value::numeric::{digit_count, write_padded};
 
     /// Storage size of a legacy `TIME`, indexed by fractional precision. Only MariaDB has
     /// fractional seconds in the legacy formats.
-    pub const TIME_BYTES: [usize; 7] = [3, 4, 4, 5, 5, 5, 6];
-    pub const DATETIME_BYTES: [usize; 7] = [8, 6, 6, 7, 7, 7, 8];
-    pub const TIMESTAMP_BYTES: [usize; 7] = [4, 5, 5, 6, 6, 7, 7];
+    pub(crate) const TIME_BYTES: [usize; 7] = [3, 4, 4, 5, 5, 5, 6];
+    pub(crate) const DATETIME_BYTES: [usize; 7] = [8, 6, 6, 7, 7, 7, 8];
+    pub(crate) const TIMESTAMP_BYTES: [usize; 7] = [4, 5, 5, 6, 6, 7, 7];
 
     fn write_legacy_fraction(out: &mut Vec<u8>, part: u64, fraction: u8) {
         if fraction > 0 {
@@ -135,7 +135,7 @@ pub mod old {
         }
     }
 
-    pub fn write_legacy_time(out: &mut Vec<u8>, raw: &[u8], fraction: u8) {
+    pub(crate) fn write_legacy_time(out: &mut Vec<u8>, raw: &[u8], fraction: u8) {
         if fraction == 0 {
             let packed = ((read_le(raw) << 40) as i64) >> 40;
             if packed < 0 {
@@ -157,7 +157,7 @@ pub mod old {
         write_legacy_fraction(out, packed % unit, fraction);
     }
 
-    pub fn write_legacy_datetime(out: &mut Vec<u8>, raw: &[u8], fraction: u8) {
+    pub(crate) fn write_legacy_datetime(out: &mut Vec<u8>, raw: &[u8], fraction: u8) {
         if fraction == 0 {
             let packed = read_le(raw);
             let (day, time) = (packed / 1_000_000, packed % 1_000_000);
@@ -177,7 +177,7 @@ pub mod old {
         write_legacy_fraction(out, packed % unit, fraction);
     }
 
-    pub fn write_legacy_timestamp(out: &mut Vec<u8>, raw: &[u8], fraction: u8) {
+    pub(crate) fn write_legacy_timestamp(out: &mut Vec<u8>, raw: &[u8], fraction: u8) {
         if fraction == 0 {
             return write_unix_time(out, read_le(raw), 0, 0);
         }
@@ -195,7 +195,12 @@ pub mod old {
     }
 
     /// Appends a packed date or time from a binary JSON document. Times have six fractional digits.
-    pub fn write_json_temporal(out: &mut Vec<u8>, packed: i64, with_date: bool, with_time: bool) {
+    pub(crate) fn write_json_temporal(
+        out: &mut Vec<u8>,
+        packed: i64,
+        with_date: bool,
+        with_time: bool,
+    ) {
         if packed < 0 {
             out.push(b'-');
         }

@@ -8,7 +8,7 @@ const HEX: &[u8; 16] = b"0123456789abcdef";
 /// Appends a UUID as text. MariaDB stores the segments in reverse order so that UUIDs sort by time.
 /// Since 10.11.5 this applies only to time-based UUIDs; `always` is for the older type
 /// `uuid /* old */`, which reverses all.
-pub fn write_uuid(out: &mut Vec<u8>, raw: &[u8], always: bool) {
+pub(crate) fn write_uuid(out: &mut Vec<u8>, raw: &[u8], always: bool) {
     let swapped = always || (raw[6] & 0x80 != 0 && raw[8] > 0 && raw[8] < 0x60);
     let order: [usize; 16] = if swapped {
         [12, 13, 14, 15, 10, 11, 8, 9, 6, 7, 0, 1, 2, 3, 4, 5]
@@ -24,7 +24,7 @@ pub fn write_uuid(out: &mut Vec<u8>, raw: &[u8], always: bool) {
     }
 }
 
-pub fn write_inet4(out: &mut Vec<u8>, raw: &[u8]) {
+pub(crate) fn write_inet4(out: &mut Vec<u8>, raw: &[u8]) {
     for (index, byte) in raw.iter().enumerate() {
         if index > 0 {
             out.push(b'.');
@@ -35,7 +35,7 @@ pub fn write_inet4(out: &mut Vec<u8>, raw: &[u8]) {
 
 /// Appends an IPv6 address as text. The first longest run of zero groups becomes `::`, even if it
 /// is a single group.
-pub fn write_inet6(out: &mut Vec<u8>, raw: &[u8]) {
+pub(crate) fn write_inet6(out: &mut Vec<u8>, raw: &[u8]) {
     let mut words = [0_u16; 8];
     for (word, pair) in words.iter_mut().zip(raw.chunks_exact(2)) {
         *word = u16::from(pair[0]) << 8 | u16::from(pair[1]);
