@@ -8,6 +8,7 @@ use common::cdc::FollowMode;
 use common::protocol::task::TaskKind;
 use common::schema::CellForm;
 use common::spec::job::{Endpoint, SecretRef};
+use connector_base::api::snapshot::SnapshotRequest;
 use connector_base::shared::connection::secrets::Secrets;
 use connector_base::{Connector, ReadRequest, Role};
 use connector_mysql::MysqlConnector;
@@ -252,5 +253,34 @@ async fn the_server_aborts_a_view_read_at_its_time_limit() {
         assert_eq!(count_rows("quick", 60).await.expect("read"), Some(2));
         let error = count_rows("slow", 1).await.expect_err("aborted");
         assert!(error.failure.server_error().is_some(), "{error}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn snapshot_sessions_survive_an_abandoned_compressed_read() {
+    for port in shared_ports() {
+        let (fixture, _) = BinlogFixture::begin(port, "bulk_snapshot", &TABLES).await;
+        let large = "INSERT INTO b SELECT id, REPEAT('x', 3000000) FROM a";
+        fixture.run(&[INSERT, large]).await;
+        let source = connector(&url(&fixture, "root", "?compress=on"), "");
+        let request = SnapshotRequest {
+            sessions: 1,
+            import: None,
+            protected: vec![scan(&fixture, 0).table],
+            lockable: Vec::new(),
+        };
+        let snapshot = source.snapshot(&request).await.expect("taken");
+        fixture.run(&["DELETE FROM a", "DELETE FROM b"]).await;
+        let mut reader = snapshot.read(scan(&fixture, 1)).await.expect("opened");
+        let batch = reader.next().await.expect("read").expect("a batch");
+        assert_eq!(batch.rows(), 1);
+        drop(reader);
+        let counts = snapshot
+            .count(&[scan(&fixture, 0), scan(&fixture, 1)])
+            .await;
+        assert_eq!(
+            Vec::from_iter(counts.expect("counted").iter().map(|count| count.rows)),
+            [2, 2]
+        );
     }
 }

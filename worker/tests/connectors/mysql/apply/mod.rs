@@ -3,15 +3,18 @@
 mod key_types;
 
 use common::base::error_code::Code;
-use common::base::id::{JobUid, TaskNo};
+use common::base::id::{JobUid, TableNo, TaskNo};
 use common::cdc::net_changes::RowPatch;
 use common::plan::TablePlan;
 use common::protocol::lease::Epoch;
 use common::protocol::task::TaskKind;
+use common::row::batch::RowBatch;
 use common::schema::CellForm;
+use connector_base::api::foreign_key_row_search::{RowSearch, SearchCondition};
 use connector_base::shared::connection::secrets::Secrets;
 use connector_base::{
-    ApplierRequest, Connector, LeaseCheck, ReadRequest, Role, TargetApplier, TargetConnector,
+    ApplierRequest, CdcSource, Connector, LeaseCheck, ReadRequest, Role, TargetApplier,
+    TargetConnector,
 };
 use connector_mysql::MysqlConnector;
 
@@ -239,5 +242,42 @@ async fn added_columns_and_tables_are_applied() {
         let mut applier = case.start_applier(1, 0).await;
         let (target, before) = (&case.target, &case.plans[0]);
         check_schema_additions(target, applier.as_mut(), before, (&t, &t2)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rows_are_found_by_a_non_key_column() {
+    const INSERT: &str = "INSERT INTO t VALUES (1, 7, NULL), (2, 8, 'other')";
+    for port in shared_ports() {
+        let ddl = [
+            "CREATE TABLE t (id INT PRIMARY KEY, parent INT, v TEXT)",
+            INSERT,
+        ];
+        let fixture = MysqlApplyFixture::new(port, "search", &ddl, &["t"]).await;
+        run_at(port, "search_t", &[INSERT]).await;
+        let mut values = RowBatch::new(1);
+        values.push(b"7");
+        let request = ReadRequest::source(&fixture.plans[0], Vec::new(), Vec::new());
+        let columns = ["parent".to_owned()];
+        let mut reader = fixture
+            .source
+            .having(request, &columns, &values)
+            .await
+            .expect("opened");
+        let at_source = reader.next().await.expect("read").expect("a batch");
+        let search = RowSearch {
+            table: TableNo(0),
+            wanted: vec![0, 1, 2],
+            by: vec![1],
+            among: SearchCondition::Values(values),
+            limit: 10,
+        };
+        let at_target = fixture.start_applier(1, 0).await.search(&search).await;
+        for found in [at_source, at_target.expect("searched")] {
+            assert_eq!(
+                Vec::from_iter(found.cells()),
+                [Some(&b"1"[..]), Some(b"7"), None]
+            );
+        }
     }
 }
