@@ -360,12 +360,6 @@ impl Coordinator {
         }
     }
 
-    /// Returns the size of the replicated state in bytes, as stored in a snapshot. Serializes the
-    /// entire state.
-    pub(crate) fn state_bytes(&self) -> u64 {
-        self.shared.consensus.state_bytes()
-    }
-
     /// Returns the storage failure that stopped this coordinator, if any. Recovery requires a
     /// restart.
     pub fn failure(&self) -> Option<Failure> {

@@ -175,7 +175,7 @@ impl TryFrom<v1::Loaded> for LoadSummary {
 
 /// Converts a directive to its protobuf form. `resource` is the job's target URL, without a
 /// password.
-pub(crate) fn encode_directive(directive: Directive, resource: &str) -> v1::Directive {
+fn encode_directive(directive: Directive, resource: &str) -> v1::Directive {
     use crate::v1::directive::Order as Wire;
     let Directive {
         lease,

@@ -75,7 +75,7 @@ pub(crate) async fn is_missing(spec: &JobSpec, secrets: &Secrets) -> Result<bool
     }
 }
 
-pub(crate) fn name_of(endpoint: &Endpoint) -> String {
+fn name_of(endpoint: &Endpoint) -> String {
     ServerUrl::parse(&endpoint.url)
         .map(|url| url.database())
         .unwrap_or_default()

@@ -3,7 +3,7 @@
 use super::Role;
 
 /// Each request path or HTTP route with the role that it requires, or `None` if it needs no credentials.
-pub(crate) const PERMISSIONS: &[(&str, Option<Role>)] = &[
+const PERMISSIONS: &[(&str, Option<Role>)] = &[
     ("/healthz", None),
     ("/readyz", None),
     // The dashboard's pages and assets contain no data.

@@ -12,7 +12,7 @@ use crate::plan::TablePlan;
 use crate::plan::foreign_keys::ParentSet;
 use crate::plan::partitioner::TableSplit;
 use crate::plan::scope::identifying_filter;
-use crate::schema::difference::{TableChange, TableDifference};
+use crate::schema::difference::TableChange;
 use crate::schema::{CanonicalType, Column, ForeignKey, TableSchema};
 use crate::spec::job::{FollowMode, JobSpec};
 use crate::spec::transform_rules::{ColumnRule, TableRule};
@@ -113,11 +113,6 @@ pub fn reached_through(
             return reached.into_iter().map(TableSchema::full_name).collect();
         }
     }
-}
-
-/// Returns whether the cascading foreign keys differ between two definitions of a table.
-pub(crate) fn cascades_differ(before: &TableSchema, now: &TableSchema) -> bool {
-    TableDifference::for_any_engine(before, now).has(changes_cascade)
 }
 
 /// Returns whether the change adds or drops a cascading foreign key.

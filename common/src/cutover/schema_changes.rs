@@ -118,7 +118,7 @@ pub fn without_dropped_tables(
 
 /// Replaces the differences of each table dropped on the source by the removal of its foreign keys.
 /// The target keeps the table, and those keys would block deletes of the rows that they reference.
-pub(crate) fn adjust_for_dropped_tables(
+fn adjust_for_dropped_tables(
     mut changed: Vec<SchemaDifference>,
     plan: &Plan,
     dropped: &BTreeSet<TableNo>,

@@ -627,14 +627,6 @@ fn check_partition_limit(plan: Plan) -> Result<Plan, Failure> {
     Ok(plan)
 }
 
-/// Returns the note for an object that is not migrated because the engines differ.
-pub(crate) fn not_migrated_note(object: &SchemaObject) -> String {
-    format!(
-        "{} {}: not migrated to a different engine",
-        object.kind, object.name
-    )
-}
-
 /// Returns the job without the rules for tables that are not in `catalog`, which would fail
 /// validation.
 pub fn with_applicable_rules(spec: &JobSpec, catalog: &Catalog) -> JobSpec {

@@ -112,8 +112,3 @@ pub fn visibility_note(check: &Check) -> Option<String> {
         check.fixes.join("; ")
     ))
 }
-
-/// Whether a stored note carries the code of a [`visibility_note`].
-pub(crate) fn is_visibility_note(note: &str) -> bool {
-    note.starts_with(Code::NotVisible.as_str())
-}

@@ -18,16 +18,9 @@ use crate::transform::OriginalValues;
 
 /// Maximum number of hash buckets per key range.
 pub const BUCKETS_MAX: u64 = 4_096;
-/// Desired number of rows per hash bucket.
-const BUCKET_ROWS: u64 = 64;
 
 /// Size above which a row is hashed incrementally instead of being copied into a buffer.
 const INLINE_BYTES_MAX: usize = 64 << 10;
-
-/// Returns the number of hash buckets for a range with about this many rows.
-pub(crate) fn buckets_for(rows: u64) -> usize {
-    rows.div_ceil(BUCKET_ROWS).clamp(16, BUCKETS_MAX) as usize
-}
 
 /// The hashes by which verification compares one row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

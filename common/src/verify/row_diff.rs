@@ -1,9 +1,9 @@
-//! Pairs the source and target rows of mismatching buckets by key, classifies each difference and
-//! formats it for reports.
+//! Classifies the differences between the source and target rows of one key, and formats them for
+//! reports.
 
 use std::collections::BTreeMap;
 
-use super::checksum::{CellEncoding, RowChecksummer, RowHashes};
+use super::checksum::{CellEncoding, RowChecksummer};
 use super::{ColumnDifference, DifferenceCounts, DifferenceKind, RowDifference};
 use crate::base::limits::VALUE_SHOWN_BYTES;
 use crate::schema::{CanonicalType, TableSchema};
@@ -58,61 +58,6 @@ pub fn classify_key(key: u128, source: &RowMultiset, target: &RowMultiset) -> Ve
         state,
     };
     found.map(suspect).collect()
-}
-
-/// Pairs source and target rows by key and returns the mismatches. Both inputs are cleared.
-pub(crate) fn pair_rows(
-    source: &mut Vec<RowHashes>,
-    target: &mut Vec<RowHashes>,
-) -> Vec<RowMismatch> {
-    source.sort_unstable();
-    target.sort_unstable();
-    let mut found = Vec::new();
-    let (mut one, mut two) = (&source[..], &target[..]);
-    while let Some(key) = first_key(one, two) {
-        let (left, right) = (
-            take_rows_with_key(&mut one, key),
-            take_rows_with_key(&mut two, key),
-        );
-        compare_key(key, left, right, &mut found);
-    }
-    source.clear();
-    target.clear();
-    found
-}
-
-fn first_key(one: &[RowHashes], two: &[RowHashes]) -> Option<u128> {
-    let keys = [one.first(), two.first()];
-    keys.into_iter().flatten().map(|row| row.key).min()
-}
-
-/// Removes and returns the leading rows that have `key`.
-fn take_rows_with_key<'a>(rows: &mut &'a [RowHashes], key: u128) -> &'a [RowHashes] {
-    let end = rows.partition_point(|row| row.key == key);
-    let (run, rest) = rows.split_at(end);
-    *rows = rest;
-    run
-}
-
-/// Compares all rows with one key and appends the mismatches to `found`.
-fn compare_key(
-    key: u128,
-    source: &[RowHashes],
-    target: &[RowHashes],
-    found: &mut Vec<RowMismatch>,
-) {
-    if source == target {
-        return;
-    }
-    let rows = |hashes: &[RowHashes], hash_of: fn(&RowHashes) -> u128| {
-        let mut rows = RowMultiset::new();
-        for row in hashes {
-            *rows.entry(hash_of(row)).or_default() += 1;
-        }
-        rows
-    };
-    let both = |hashes| (rows(hashes, |row| row.row), rows(hashes, |row| row.raw));
-    found.extend(compare_multisets(key, &both(source), &both(target)));
 }
 
 /// Compares the rows with one key, each side counted by value and by stored representation.
@@ -294,6 +239,7 @@ pub mod tests {
     use super::*;
     use crate::row::batch::RowBatch;
     use crate::schema::{CellForm, Column};
+    use crate::verify::checksum::RowHashes;
 
     pub fn table() -> TableSchema {
         let column =
@@ -328,6 +274,20 @@ pub mod tests {
         found
     }
 
+    fn pair_rows(source: &[RowHashes], target: &[RowHashes]) -> Vec<RowMismatch> {
+        let mut by_key = BTreeMap::<u128, [(RowMultiset, RowMultiset); 2]>::new();
+        for (side, rows) in [source, target].into_iter().enumerate() {
+            for row in rows {
+                let (values, stored) = &mut by_key.entry(row.key).or_default()[side];
+                *values.entry(row.row).or_default() += 1;
+                *stored.entry(row.raw).or_default() += 1;
+            }
+        }
+        let keys = by_key.iter();
+        keys.flat_map(|(key, [source, target])| compare_multisets(*key, source, target))
+            .collect()
+    }
+
     fn classes(
         keyed: bool,
         source: &[[&str; 2]],
@@ -337,8 +297,8 @@ pub mod tests {
             let own = |text: &str| Some(&*text.to_owned().leak());
             rows.iter().map(|row| [own(row[0]), own(row[1])]).collect()
         };
-        let (mut source, mut target) = (hashes(keyed, &some(source)), hashes(keyed, &some(target)));
-        let mismatches = pair_rows(&mut source, &mut target);
+        let (source, target) = (hashes(keyed, &some(source)), hashes(keyed, &some(target)));
+        let mismatches = pair_rows(&source, &target);
         let mut found: Vec<_> = { mismatches.iter() }
             .map(|mismatch| (mismatch.class, mismatch.copies))
             .collect();
@@ -401,8 +361,8 @@ pub mod tests {
                 let rows: Vec<_> = rows.iter().map(|r| [Some(&*r[0]), Some(&*r[1])]).collect();
                 hashes(false, &rows)
             };
-            let (mut left, mut right) = (cells(&left), cells(&right));
-            let found = count_mismatches(&pair_rows(&mut left, &mut right));
+            let (left, right) = (cells(&left), cells(&right));
+            let found = count_mismatches(&pair_rows(&left, &right));
             let mut model: BTreeMap<(u8, u8), i64> = BTreeMap::new();
             one.iter().for_each(|row| *model.entry(*row).or_default() += 1);
             two.iter().for_each(|row| *model.entry(*row).or_default() -= 1);

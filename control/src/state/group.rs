@@ -92,15 +92,6 @@ impl State {
         }
     }
 
-    /// Returns the names of all groups, sorted.
-    pub(crate) fn group_names(&self) -> Vec<&str> {
-        let members = self.jobs.values().filter(|job| job.is_group_member());
-        let names = BTreeSet::from_iter(members.map(Job::command_name)).into_iter();
-        names
-            .filter(|name| !self.group_members(name).is_empty())
-            .collect()
-    }
-
     /// Returns all members of the job's group, the primary first, or only the job if it is no member.
     pub(crate) fn members_with(&self, id: JobId) -> Vec<JobId> {
         let Some(run) = self.job(id).and_then(Job::group_run) else {

@@ -213,7 +213,7 @@ fn running_lease(id: JobId, job: &Job) -> Option<Lease> {
 }
 
 /// Returns the progress that a live worker last reported for the CDC task with this lease.
-pub(crate) fn reported_cdc_progress(view: &ClusterView, lease: Lease) -> Option<&FollowProgress> {
+fn reported_cdc_progress(view: &ClusterView, lease: Lease) -> Option<&FollowProgress> {
     let live = { view.workers.values() }.filter(|worker| worker.health == WorkerHealth::Live);
     let of_workers = live.flat_map(|worker| &worker.progress);
     let reported: Option<&UnitProgress> = of_workers

@@ -272,11 +272,6 @@ impl Consensus {
         self.inner.machine.digest()
     }
 
-    /// Returns the size of the serialized state in bytes.
-    pub(crate) fn state_bytes(&self) -> u64 {
-        self.with_state(|state| types_and_encoding::encoded_bytes(state) as u64)
-    }
-
     /// Subscribes to the index of the last applied entry.
     pub fn applied(&self) -> watch::Receiver<u64> {
         self.inner.machine.applied()

@@ -15,7 +15,7 @@ use openraft::{Config, SnapshotPolicy};
 use super::types_and_encoding::Metrics;
 
 /// Raft heartbeat interval. openraft's timer ticks at 1.5 times this interval.
-pub(crate) const HEARTBEAT_MS: u64 = 150;
+const HEARTBEAT_MS: u64 = 150;
 const ELECTION_TIMEOUT_MS: u64 = 450;
 const ELECTION_RANGE_MS: u64 = 40;
 const ELECTION_SPACING_MS: u64 = 90;
@@ -57,7 +57,7 @@ pub(crate) const MOVED_CLUSTER_WAIT: Duration = Duration::from_secs(10);
 /// is still being written.
 pub(crate) const LEADER_CONTACT_GRACE: Duration = Duration::from_millis(600);
 /// A leader that has not reached a quorum for this long stops acting as leader.
-pub(crate) const QUORUM_SILENCE_MS: u64 = 1_500;
+const QUORUM_SILENCE_MS: u64 = 1_500;
 /// The leader logs a member as unreachable after this long without contact.
 pub(crate) const MEMBER_LOST_AFTER: Duration = Duration::from_millis(3_000);
 /// After this long without a leader, the watchdog starts an election regardless of openraft's

@@ -70,23 +70,6 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, rmp_serde::
     rmp_serde::from_slice(bytes)
 }
 
-/// Returns the length of the output of [`encode`] without allocating it.
-pub(crate) fn encoded_bytes<T: Serialize>(value: &T) -> usize {
-    struct ByteCounter(usize);
-    impl std::io::Write for ByteCounter {
-        fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
-            self.0 += bytes.len();
-            Ok(bytes.len())
-        }
-        fn flush(&mut self) -> std::io::Result<()> {
-            Ok(())
-        }
-    }
-    let mut counter = ByteCounter(0);
-    encode_into(&mut counter, value);
-    counter.0
-}
-
 /// Checks at compile time that the state machine matches the type configuration.
 const _: fn() = || {
     fn assert_state_machine<T: RaftStateMachine<TypeConfig>>() {}

@@ -78,16 +78,6 @@ fn is_same_engine(plan: &Plan) -> bool {
     plan.source.engine == plan.target.engine
 }
 
-/// Returns a failed check that lists the rules and casts that cannot be inverted, or `None` if
-/// there are none.
-pub(crate) fn check_irreversible(plan: &Plan) -> Option<Check> {
-    let changes = plan
-        .tables
-        .iter()
-        .flat_map(|table| irreversible_changes(table, plan));
-    check_obstacles(&Vec::from_iter(changes))
-}
-
 /// Describes the rules, casts and conversions that prevent failback. A table that was excluded after
 /// planning has none.
 pub(crate) fn failback_obstacles(spec: &JobSpec, plan: &Plan) -> Vec<String> {
@@ -123,8 +113,8 @@ fn check_obstacles(obstacles: &[String]) -> Option<Check> {
     )
 }
 
-/// Like [`check_irreversible`], but also fails for target tables in which the job's rows cannot be
-/// told from others.
+/// Returns a failed check for rules and casts that cannot be inverted, or for target tables in which
+/// the job's rows cannot be told from others.
 pub fn check_reversibility(spec: &JobSpec, plan: &Plan) -> Option<Check> {
     let irreversible = check_obstacles(&failback_obstacles(spec, plan));
     if irreversible.is_some() || !spec.shares_tables() || !plan.strategy.scopes_write_blocks {

@@ -152,7 +152,7 @@ fn irreversible_rules_are_reported() {
     let closed_by = |change: fn(&mut TableRule)| {
         let mut spec = renaming_job(from, to);
         change(&mut spec.rules[0]);
-        check_irreversible(&customer_plan(&spec)).map(|check| check.found)
+        check_reversibility(&spec, &customer_plan(&spec)).map(|check| check.found)
     };
     assert_eq!(closed_by(|_| {}), None);
     let found = closed_by(|rule| rule.filter = Some("id > 1".to_owned()));

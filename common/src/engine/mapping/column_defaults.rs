@@ -180,11 +180,7 @@ fn is_null(text: &str) -> bool {
 /// Returns the literal in a form that the target accepts, or `None` if it is not a valid value of
 /// the type. The source may never have checked this: SQLite accepts any default, and PostgreSQL
 /// converts it only for each row.
-pub(crate) fn convert_literal(
-    text: &str,
-    canonical: &CanonicalType,
-    to: &EngineFacts,
-) -> Option<String> {
+fn convert_literal(text: &str, canonical: &CanonicalType, to: &EngineFacts) -> Option<String> {
     use CanonicalType as T;
     let within = |(min, max): (i128, i128)| {
         let number = parse_integer(text).filter(|number| (min..=max).contains(number));

@@ -70,7 +70,7 @@ pub fn map_tables(
 }
 
 /// Like [`map_tables`], but adopts the definitions of tables that already exist on the target.
-pub(crate) fn map_tables_onto_existing(
+fn map_tables_onto_existing(
     sources: &[&TableSchema],
     sides: (&EndpointFacts, &EndpointFacts),
     existing: &ExistingObjects,

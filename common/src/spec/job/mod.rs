@@ -167,13 +167,6 @@ impl ConnectionLimits {
         *self == ConnectionLimits::default()
     }
 
-    /// Returns the maximum number of concurrent partitions, each of which needs a source and a
-    /// target connection.
-    pub(crate) fn partitions_max(&self) -> Option<u32> {
-        let both = [self.max_source_connections, self.max_target_connections];
-        both.into_iter().flatten().min()
-    }
-
     /// Returns the job file keys of the limits below 2, which would leave no connection besides the
     /// one for CDC.
     fn keys_below_minimum(&self) -> impl Iterator<Item = &'static str> + use<> {

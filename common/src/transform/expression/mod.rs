@@ -348,7 +348,7 @@ fn cel_environment() -> &'static Arc<Env> {
 }
 
 /// Converts a canonical cell to a CEL value. Returns `None` if the cell is not valid for its type.
-pub(crate) fn cell_to_cel_value(canonical: &CanonicalType, cell: &[u8]) -> Option<Value> {
+fn cell_to_cel_value(canonical: &CanonicalType, cell: &[u8]) -> Option<Value> {
     let text = || std::str::from_utf8(cell).ok();
     let string = || text().map(|text| Value::String(Arc::new(text.to_owned())));
     match canonical {

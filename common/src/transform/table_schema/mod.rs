@@ -36,25 +36,9 @@ pub struct TransformedTable {
     pub rule: Option<TableRule>,
 }
 
-/// Applies the job's rules to every table, or returns a failure that lists all errors in them.
-pub(crate) fn transform_tables(
-    catalog: &Catalog,
-    spec: &JobSpec,
-) -> Result<TransformedTables, Failure> {
-    transform_tables_among(catalog, spec, &[])
-}
-
 /// Applies the job's rules to tables whose foreign keys may reference `others`, which were planned
-/// earlier with the given rules.
-pub(crate) fn transform_tables_among(
-    catalog: &Catalog,
-    spec: &JobSpec,
-    others: &[(&TableSchema, Option<&TableRule>)],
-) -> Result<TransformedTables, Failure> {
-    apply_to_tables(catalog, spec, others, &mut Vec::new())
-}
-
-/// Like [`transform_tables_among`], and adds the definitions that it leaves out to `omitted`.
+/// earlier with the given rules. Adds the definitions that it leaves out to `omitted`. A failure lists
+/// all errors in the rules.
 pub(crate) fn apply_to_tables(
     catalog: &Catalog,
     spec: &JobSpec,
@@ -377,6 +361,10 @@ mod tests {
             native: None,
         }];
         vec![users, orders]
+    }
+
+    fn transform_tables(catalog: &Catalog, spec: &JobSpec) -> Result<TransformedTables, Failure> {
+        apply_to_tables(catalog, spec, &[], &mut Vec::new())
     }
 
     fn catalog(tables: Vec<TableSchema>) -> Catalog {

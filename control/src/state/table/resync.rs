@@ -110,7 +110,7 @@ impl State {
         true
     }
 
-    pub(crate) fn begin_resync(&mut self, id: JobId, failure: Option<Failure>) {
+    fn begin_resync(&mut self, id: JobId, failure: Option<Failure>) {
         let job = self.existing_job(id);
         job.begin_sync(SyncMode::NewPosition, BTreeMap::new());
         job.rewrite.is_automatic = failure.is_some();

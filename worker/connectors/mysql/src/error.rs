@@ -150,7 +150,7 @@ fn classify_driver_error(driver: &DriverError, role: Role) -> (ErrorClass, Code)
 }
 
 /// Returns the generic error code for a failure on the source or target.
-pub(crate) fn generic_code(role: Role) -> Code {
+fn generic_code(role: Role) -> Code {
     match role {
         Role::Source => Code::SourceFailed,
         Role::Target => Code::TargetRejected,

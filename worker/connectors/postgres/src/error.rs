@@ -318,7 +318,7 @@ fn truncate_message(text: &str) -> String {
 }
 
 /// Returns the error code for a source or target failure that has no more specific code.
-pub(crate) fn generic_code(role: Role) -> Code {
+fn generic_code(role: Role) -> Code {
     match role {
         Role::Source => Code::SourceFailed,
         Role::Target => Code::TargetRejected,

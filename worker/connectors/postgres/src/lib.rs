@@ -497,10 +497,6 @@ impl TargetConnector for Postgres {
         ))
     }
 
-    async fn put_pieces(&self, work: &DdlRequest, chunks: &[LargeObjectChunk]) -> Result<bool> {
-        large_objects::write_chunks(&self.host, work, chunks).await
-    }
-
     async fn broken_keys(&self, table: &TablePlan) -> Result<Vec<String>> {
         let tables = std::slice::from_ref(table);
         Ok(self.broken_keys_by_table(tables).await?.concat())

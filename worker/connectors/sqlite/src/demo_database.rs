@@ -1,19 +1,9 @@
-//! Generates deterministic sample data for `sterna demo` and `sterna drill`, and checksums it. The
-//! checksum shares no code with the copy path: it uses a separate reader, row order and hash algorithm.
+//! Generates deterministic sample data for `sterna demo` and `sterna drill`.
 
 use std::path::Path;
 
 use connector_base::{Error, Result, Role};
-use rusqlite::{Connection, OpenFlags};
-
-/// The row count and checksum of one demo table.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DemoTableChecksum {
-    pub table: String,
-    pub rows: u64,
-    /// FNV-1a over all rows as SQL literals, sorted.
-    pub hash: u64,
-}
+use rusqlite::Connection;
 
 const SCHEMA_SQL: &str = "
 CREATE TABLE customers (
@@ -44,13 +34,8 @@ CREATE TABLE order_items (
 CREATE INDEX orders_by_customer ON orders (customer_id);
 CREATE INDEX order_items_by_sku ON order_items (sku);";
 
-/// Creates the sample database with about `rows` rows in four related tables. `path` must not
-/// exist.
-pub(crate) async fn create_demo_database(path: &Path, rows: u32) -> Result<()> {
-    create_sample_database(path, rows, 0).await
-}
-
-/// Like [`create_demo_database`], with values that depend on `seed`.
+/// Creates the sample database with about `rows` rows in four related tables, whose values depend on
+/// `seed`. `path` must not exist.
 pub async fn create_sample_database(path: &Path, rows: u32, seed: u32) -> Result<()> {
     run_blocking(path, move |path| create_blocking(path, rows, seed)).await
 }
@@ -119,69 +104,24 @@ fn insert_series(table: &str, n: u32, seed: u32, values: &str) -> String {
     )
 }
 
-/// Returns the row count and checksum of every table except SQLite's internal tables.
-pub(crate) async fn checksum_tables(path: &Path) -> Result<Vec<DemoTableChecksum>> {
-    run_blocking(path, checksum_blocking).await
-}
-
-fn checksum_blocking(path: &Path) -> rusqlite::Result<Vec<DemoTableChecksum>> {
-    let conn = Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
-    let mut names = conn.prepare(
-        "SELECT name FROM sqlite_schema WHERE type = 'table' \
-         AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\' ORDER BY name",
-    )?;
-    let names = names.query_map((), |row| row.get(0))?;
-    names.map(|name| checksum_table(&conn, name?)).collect()
-}
-
-fn checksum_table(conn: &Connection, table: String) -> rusqlite::Result<DemoTableChecksum> {
-    let quoted = |name: &str| format!("\"{}\"", name.replace('"', "\"\""));
-    let mut columns = conn.prepare("SELECT name FROM pragma_table_info(?) ORDER BY cid")?;
-    let cells = columns.query_map((&table,), |row| {
-        let name: String = row.get(0)?;
-        Ok(format!("quote(t.{})", quoted(&name)))
-    })?;
-    let sql = format!(
-        "SELECT {} AS literals FROM {} AS t ORDER BY literals",
-        cells
-            .collect::<rusqlite::Result<Vec<_>>>()?
-            .join(" || ',' || "),
-        quoted(&table),
-    );
-    let (mut rows, mut hash) = (0, 0xcbf2_9ce4_8422_2325);
-    let mut statement = conn.prepare(&sql)?;
-    let mut found = statement.query(())?;
-    while let Some(row) = found.next()? {
-        rows += 1;
-        let literals = row.get_ref(0)?.as_str()?;
-        for byte in literals.bytes().chain([b'\n']) {
-            hash = (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
-        }
-    }
-    Ok(DemoTableChecksum { table, rows, hash })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn sample_is_deterministic_and_checksum_detects_changes() {
+    async fn sample_is_deterministic_and_consistent() {
         let dir = tempfile::tempdir().expect("a folder");
         let (a, b) = (dir.path().join("a.db"), dir.path().join("b.db"));
-        create_demo_database(&a, 2_000).await.expect("made");
-        create_demo_database(&b, 2_000).await.expect("made");
-        let first = checksum_tables(&a).await.expect("read");
-        assert_eq!(first, checksum_tables(&b).await.expect("read"));
-        assert_eq!(first.iter().map(|t| t.rows).sum::<u64>(), 2_000);
+        create_sample_database(&a, 2_000, 0).await.expect("made");
+        create_sample_database(&b, 2_000, 0).await.expect("made");
+        assert!(std::fs::read(&a).expect("read") == std::fs::read(&b).expect("read"));
         let conn = Connection::open(&b).expect("opened");
-        let broken = "SELECT count(*) FROM pragma_foreign_key_check";
-        let broken: i64 = conn.query_row(broken, (), |row| row.get(0)).expect("asked");
-        assert_eq!(broken, 0);
-        conn.execute("UPDATE orders SET note = '' WHERE id = 3", ())
-            .expect("changed");
-        let second = checksum_tables(&b).await.expect("read");
-        let differ = first.iter().zip(&second).filter(|(a, b)| a != b);
-        assert_eq!(differ.count(), 1);
+        let count = |table: &str| -> i64 {
+            let sql = format!("SELECT count(*) FROM {table}");
+            conn.query_row(&sql, (), |row| row.get(0)).expect("counted")
+        };
+        let tables = ["customers", "products", "orders", "order_items"];
+        assert_eq!(tables.map(count).iter().sum::<i64>(), 2_000);
+        assert_eq!(count("pragma_foreign_key_check"), 0);
     }
 }

@@ -163,7 +163,7 @@ async fn explain_setup_error(ctx: &TaskContext, source: &dyn Connector, error: E
 /// Returns the planned tables whose source definitions have changed. If the job cannot recreate its
 /// tables, a changed column type is an error instead, and final verification reports other
 /// differences.
-pub(crate) async fn find_outdated_tables(
+async fn find_outdated_tables(
     ctx: &TaskContext,
     source: &dyn Connector,
 ) -> Result<BTreeSet<TableNo>> {

@@ -155,7 +155,7 @@ impl BlockedPair {
     }
 
     /// Returns whether neither side accepts writes.
-    pub(crate) fn are_both_blocked(&self) -> bool {
+    fn are_both_blocked(&self) -> bool {
         self.source.block.is_some() && self.target.block.is_some()
     }
 

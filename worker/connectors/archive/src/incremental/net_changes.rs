@@ -544,7 +544,7 @@ pub(crate) struct KeylessDeleteCounter(Option<Connection>);
 impl KeylessDeleteCounter {
     /// Counts one more deleted duplicate of `row` and returns `true`, unless `limit` have already
     /// been deleted.
-    pub(crate) fn try_delete(&mut self, row: [u8; 16], limit: i64) -> rusqlite::Result<bool> {
+    fn try_delete(&mut self, row: [u8; 16], limit: i64) -> rusqlite::Result<bool> {
         if limit <= 0 {
             return Ok(false);
         }
@@ -563,7 +563,7 @@ impl KeylessDeleteCounter {
     }
 
     /// Returns the total number of deleted rows.
-    pub(crate) fn total(&self) -> rusqlite::Result<i64> {
+    fn total(&self) -> rusqlite::Result<i64> {
         let sql = "SELECT coalesce(sum(copies), 0) FROM gone";
         let db = self.0.as_ref();
         db.map_or(Ok(0), |db| db.query_row(sql, [], |row| row.get(0)))

@@ -303,16 +303,6 @@ pub fn stored_layout_difference(
     ((old.key, old.keyless) != (new.key, new.keyless)).then(|| OTHER_KEY.to_owned())
 }
 
-/// Like [`stored_layout_difference`], for definitions of any engine.
-pub(crate) fn layout_difference(old: &TableSchema, new: &TableSchema) -> Option<String> {
-    let [old, new] = [old, new].map(|table| TableSchema {
-        native_ddl: None,
-        ..table.clone()
-    });
-    // Without native DDL, the engine only classifies type changes, all of which alter the layout.
-    stored_layout_difference(Engine::ALL[0], &old, &new)
-}
-
 /// Returns whether rows that are written after `change` may violate a constraint of `before`.
 pub fn drops_constraint(before: &TableSchema, change: &TableChange) -> bool {
     match change {

@@ -15,8 +15,7 @@ use common::plan::TablePlan;
 use common::plan::scope::RowPredicate;
 use common::protocol::lease::Epoch;
 use common::row::batch::RowBatch;
-use common::schema::difference::{TableChange, TableDifference};
-use common::schema::{Column, Index, TableSchema};
+use common::schema::TableSchema;
 use common::spec::job::JobSpec;
 use common::stored;
 
@@ -524,26 +523,6 @@ pub trait TargetApplier: Send {
         let _ = partition;
         Ok(())
     }
-}
-
-/// Returns the indexes of `before` that were dropped or redefined in `table`.
-pub(crate) fn obsolete_indexes<'a>(before: &'a TablePlan, table: &TablePlan) -> Vec<&'a Index> {
-    let is_lost = |index: &&Index| !table.target.indexes.contains(index);
-    before.target.indexes.iter().filter(is_lost).collect()
-}
-
-/// Returns the old and new definition of each column whose default or `ON UPDATE` clause changed.
-pub(crate) fn changed_defaults<'a>(
-    before: &'a TablePlan,
-    table: &'a TablePlan,
-) -> Vec<(&'a Column, &'a Column)> {
-    let (old, new) = (&before.target, &table.target);
-    let columns = |change: TableChange| match change {
-        TableChange::Default(name) => old.column(&name).zip(new.column(&name)),
-        _ => None,
-    };
-    let changes = TableDifference::for_any_engine(old, new).changes;
-    changes.into_iter().filter_map(columns).collect()
 }
 
 /// A reloaded staging table and the live table that it replaces.

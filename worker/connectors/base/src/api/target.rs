@@ -24,7 +24,7 @@ use super::applier_tables::ApplierTables;
 use super::change_stream_and_applier::{ApplierRequest, TargetApplier};
 use super::error::{Error, Result};
 use super::foreign_keys::{KeyOperation, ParentTable};
-use super::large_objects::{LargeObjectChunk, LargeObjectWriter};
+use super::large_objects::LargeObjectWriter;
 use super::object_editor::{ObjectEditor, ObjectObstacle};
 use super::row_reader::{BatchSize, ReadRequest};
 use crate::shared::lease_validity::LeaseCheck;
@@ -116,14 +116,6 @@ pub trait TargetConnector: Send + Sync {
             Code::Usage,
             "this target cannot store large objects",
         ))
-    }
-
-    /// Writes the large object chunks that are missing or different on the target. Returns whether
-    /// any were written.
-    async fn put_pieces(&self, work: &DdlRequest, chunks: &[LargeObjectChunk]) -> Result<bool> {
-        let _ = (work, chunks);
-        let what = "this target cannot store large objects: omit --large-objects";
-        Err(Error::permanent(Code::Usage, what))
     }
 
     /// Returns a note for each foreign key of the table that source rows violate, describing how

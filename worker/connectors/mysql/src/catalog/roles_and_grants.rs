@@ -21,7 +21,7 @@ use crate::connection::session::{MysqlHost, MysqlSession};
 use crate::error::NO_SUCH_TABLE;
 
 /// The object of a privilege on the whole current database.
-pub(crate) const THIS_DATABASE: &str = "*";
+const THIS_DATABASE: &str = "*";
 const GLOBAL_PRIVILEGES: &str = "the server-wide privileges";
 /// Errors for an account that was just dropped, or that the server ignores because of `skip_name_resolve`.
 const UNKNOWN_ACCOUNT: [u16; 3] = [1133, 1141, 1396];

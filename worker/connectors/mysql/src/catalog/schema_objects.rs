@@ -204,7 +204,7 @@ async fn collect_sequences(
 }
 
 /// The object kind that represents a sequence's current value.
-pub(crate) const SEQUENCE_VALUE: &str = "sequence value";
+const SEQUENCE_VALUE: &str = "sequence value";
 
 fn sequence_state_sql(database: &str, name: &str) -> String {
     format!(
@@ -571,7 +571,7 @@ fn quoted_identifiers(sql: &str) -> BTreeSet<String> {
 }
 
 /// Collects the libraries that JavaScript routines import. Only newer MySQL versions have them.
-pub(crate) async fn collect_libraries(
+async fn collect_libraries(
     session: &mut MysqlSession,
     database: &str,
     found: &mut CollectedObjects,
@@ -594,7 +594,7 @@ pub(crate) async fn collect_libraries(
 
 /// Removes `database` from the library names in a routine's `USING` clause, so that they resolve in
 /// the target database. The server prints that clause on its own line.
-pub(crate) fn unqualify_libraries(create: &str, database: &str) -> String {
+fn unqualify_libraries(create: &str, database: &str) -> String {
     const USING: &str = "\n    LANGUAGE JAVASCRIPT\n    USING (";
     let Some((head, rest)) = create.split_once(USING) else {
         return create.to_owned();

@@ -161,16 +161,6 @@ async fn check_replicated_changes_logged(session: &mut MysqlSession) -> Result<O
     })
 }
 
-/// Returns whether the server may be a replica. The result is false only if the server is known not
-/// to be one.
-#[deprecated = "cannot tell a replica from an unknown status"]
-pub(crate) async fn is_replica(session: &mut MysqlSession) -> bool {
-    !matches!(
-        replica_status::is_replica(session).await,
-        Ok(Probed::Known(false))
-    )
-}
-
 /// Tests each privilege that CDC needs. Returns a failure with a single `GRANT` for all missing
 /// privileges.
 pub(crate) async fn check_cdc_privileges(
@@ -256,19 +246,6 @@ fn privilege_probes(monitor: &str) -> [(&str, &str, &str); 3] {
 
 fn is_privilege_error(failed: &MysqlError) -> bool {
     failed.error.failure.code == Code::Privileges
-}
-
-/// Rechecks tables after a schema change. Returns a failure if the binlog does not cover them, and
-/// whether the binlog records foreign key cascades.
-pub(crate) async fn recheck_altered_tables(
-    host: &MysqlHost,
-    tables: &[TableSchema],
-) -> Result<(Option<Failure>, bool)> {
-    let mut session = host.open(Role::Source, SessionUse::Read).await?;
-    let found = find_unsupported_storage(&mut session, host, tables)
-        .await?
-        .into_failure();
-    Ok((found, logs_cascades(&mut session).await?))
 }
 
 /// Returns whether the binlog records rows changed by foreign key cascades. Since 9.6, MySQL

@@ -32,10 +32,7 @@ pub(crate) async fn describe_writers(
 }
 
 /// Lists write transactions that have been open for at least `older_than_s` seconds, oldest first.
-pub(crate) async fn list_writers(
-    session: &mut MysqlSession,
-    older_than_s: u32,
-) -> Result<Vec<ActiveWriter>> {
+async fn list_writers(session: &mut MysqlSession, older_than_s: u32) -> Result<Vec<ActiveWriter>> {
     list_transactions(session, "t.trx_rows_modified > 0", older_than_s).await
 }
 

@@ -307,7 +307,7 @@ fn current_timestamp_sql(native_type: &str) -> Option<String> {
 }
 
 /// Returns the SQL that follows `DEFAULT` in a column definition.
-pub(crate) fn default_sql(value: &ColumnDefault, native_type: &str) -> String {
+fn default_sql(value: &ColumnDefault, native_type: &str) -> String {
     let plain = match value {
         ColumnDefault::CurrentTimestamp { on_update, .. } => {
             return match current_timestamp_sql(native_type) {

@@ -92,7 +92,7 @@ fn load_column(column: &Column, table: &TableSchema, form: CellForm) -> LoadColu
 
 /// Switches the session to non-strict SQL mode or back. `ENUM` index 0 can be stored only in
 /// non-strict mode, with a warning.
-pub(crate) async fn set_non_strict(session: &mut MysqlSession, lax: bool) -> Result<()> {
+async fn set_non_strict(session: &mut MysqlSession, lax: bool) -> Result<()> {
     let mode = if lax { SQL_MODE_LAX } else { SQL_MODE };
     let set = format!("SET SESSION sql_mode = '{mode}'");
     session.run(&set).await?;
@@ -560,7 +560,7 @@ fn prefers_insert(batch: &RowBatch, packet: usize) -> bool {
 }
 
 /// Appends a cell as an SQL literal, with text and binary data in hexadecimal.
-pub(crate) fn push_literal(cell: Option<&[u8]>, field: &LoadColumn, sql: &mut String) {
+fn push_literal(cell: Option<&[u8]>, field: &LoadColumn, sql: &mut String) {
     let Some(cell) = cell else {
         sql.push_str("NULL");
         return;
@@ -593,7 +593,7 @@ pub(crate) fn push_literal(cell: Option<&[u8]>, field: &LoadColumn, sql: &mut St
 
 /// Appends a cell like [`push_literal`], but writes text and binary data as escaped bytes instead
 /// of hexadecimal.
-pub(crate) fn push_raw_literal(cell: Option<&[u8]>, field: &LoadColumn, sql: &mut Vec<u8>) {
+fn push_raw_literal(cell: Option<&[u8]>, field: &LoadColumn, sql: &mut Vec<u8>) {
     let (before, after) = match field.store {
         LoadConversion::Direct => ("", ""),
         LoadConversion::Wrapped(before, after) => (before, after),

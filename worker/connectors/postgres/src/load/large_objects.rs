@@ -88,25 +88,6 @@ pub(crate) async fn read_chunks(
     Ok(chunks)
 }
 
-/// Writes the large object chunks that differ on the target in one transaction, and returns whether
-/// anything changed. Implements `TargetConnector::put_pieces`.
-pub(crate) async fn write_chunks(
-    host: &PgEndpoint,
-    work: &DdlRequest,
-    chunks: &[LargeObjectChunk],
-) -> Result<bool> {
-    let mut session = host.open(Role::Target, PgPurpose::Ddl).await?;
-    ddl::register_in_fence(&mut session, host, work).await?;
-    let statements: Vec<String> = chunks.iter().flat_map(chunk_statements).collect();
-    work.current.still_ours().await?;
-    let deadline_ms = limits::TRANSFER_DEADLINE_MS;
-    let changed = session
-        .rows_within(&statements.join("; "), deadline_ms)
-        .await;
-    let changed = changed.map_err(|failed| failed.context("large objects"))?;
-    Ok(!changed.is_empty())
-}
-
 /// Implements `Connector::copied_large_objects`.
 pub(crate) async fn copied_by(
     host: &PgEndpoint,

@@ -15,9 +15,9 @@ use crate::error::{PgError, UNIQUE_VIOLATION};
 /// The schema that holds Sterna's metadata tables.
 pub(crate) const METADATA_SCHEMA: &str = "sterna";
 /// Name of the fence table in the default schema, used if the `sterna` schema cannot be created.
-pub(crate) const FALLBACK_FENCE: &str = "sterna_fence";
-pub(crate) const FALLBACK_LEDGER: &str = "sterna_ledger";
-pub(crate) const FALLBACK_FOLLOW: &str = "sterna_follow";
+const FALLBACK_FENCE: &str = "sterna_fence";
+const FALLBACK_LEDGER: &str = "sterna_ledger";
+const FALLBACK_FOLLOW: &str = "sterna_follow";
 /// The errors for a schema, table or row type that is created concurrently, despite IF NOT EXISTS.
 const LOST_RACE: [&str; 4] = [UNIQUE_VIOLATION, "42P06", "42P07", "42710"];
 

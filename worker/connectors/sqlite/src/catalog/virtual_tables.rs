@@ -19,7 +19,7 @@ pub(crate) const VIRTUAL_TABLE_KIND: &str = "virtual table";
 /// The normalized prefix of a virtual table's statement in the catalog.
 const CREATE_PREFIX: &str = "CREATE VIRTUAL TABLE ";
 /// Modules whose tables store rows, unless an option such as `content=` changes that.
-pub(crate) const ROW_STORING_MODULES: [&str; 5] = ["fts3", "fts4", "fts5", "rtree", "rtree_i32"];
+const ROW_STORING_MODULES: [&str; 5] = ["fts3", "fts4", "fts5", "rtree", "rtree_i32"];
 
 /// The kind of data in a virtual table, which determines how it is migrated.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -22,9 +22,9 @@ use rusqlite::types::Value;
 
 use crate::connection::session::{SqliteSession, args, bind, cell};
 
-pub(crate) const FENCE_TABLE: &str = "sterna_fence";
+const FENCE_TABLE: &str = "sterna_fence";
 pub(crate) const LEDGER_TABLE: &str = "sterna_ledger";
-pub(crate) const CHECKPOINT_TABLE: &str = "sterna_follow";
+const CHECKPOINT_TABLE: &str = "sterna_follow";
 
 /// Returns whether the name belongs to Sterna or SQLite. Such objects are never copied.
 pub(crate) fn is_internal_name(table: &str) -> bool {

@@ -344,7 +344,7 @@ impl CdcTask<'_> {
     }
 
     /// Suspends a table in the pending checkpoint, unless it already is.
-    pub(super) fn suspend_stale_table(
+    fn suspend_stale_table(
         &self,
         buffer: &mut ApplyBuffer<'_>,
         no: TableNo,

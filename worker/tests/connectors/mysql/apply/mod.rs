@@ -257,7 +257,7 @@ async fn rows_are_found_by_a_non_key_column() {
         run_at(port, "search_t", &[INSERT]).await;
         let mut values = RowBatch::new(1);
         values.push(b"7");
-        let request = ReadRequest::source(&fixture.plans[0], Vec::new(), Vec::new());
+        let request = ReadRequest::whole_source(&fixture.plans[0]);
         let columns = ["parent".to_owned()];
         let mut reader = fixture
             .source

@@ -30,7 +30,7 @@ const SCARCE_IDLE_TIMEOUT: Duration = Duration::from_millis(250);
 /// sessions.
 const AGE_MAX: Duration = Duration::from_secs(10);
 /// Number of idle connections of other kinds that are kept when a new one must be opened.
-pub(crate) const UNSUITABLE_MAX: usize = 4;
+const UNSUITABLE_MAX: usize = 4;
 /// Timeout for resetting or reusing a pooled connection. A slower connection has no advantage over
 /// a new one.
 pub const REUSE_TIMEOUT: Duration = Duration::from_secs(2);

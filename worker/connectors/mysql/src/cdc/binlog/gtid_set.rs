@@ -208,14 +208,14 @@ impl GtidSet {
     }
 
     /// Records a MariaDB GTID as the latest of its domain.
-    pub(crate) fn add_mariadb(&mut self, domain: u32, server: u32, number: u64) {
+    fn add_mariadb(&mut self, domain: u32, server: u32, number: u64) {
         if let GtidSet::Mariadb(domains) = self {
             domains.insert(domain, (server, number));
         }
     }
 
     /// Adds a MySQL GTID to the set.
-    pub(crate) fn add_mysql(&mut self, source: &str, number: u64) {
+    fn add_mysql(&mut self, source: &str, number: u64) {
         let GtidSet::Mysql(sets) = self else { return };
         match sets.get_mut(source) {
             Some(intervals) => insert_into_intervals(intervals, number),

@@ -360,7 +360,7 @@ impl BinlogChangeStream {
 
     /// Reports that the binlog was read up to the transaction boundary `at`, if a periodic report
     /// is due, the consumer awaits that position, or the binlog ends there.
-    pub(super) fn report_idle(&mut self, at: &BinlogCoordinates, is_end: bool) {
+    fn report_idle(&mut self, at: &BinlogCoordinates, is_end: bool) {
         let order = at.order_in(self.progress.generation);
         if self.group.is_some() || order < self.resume_after.order() {
             return;

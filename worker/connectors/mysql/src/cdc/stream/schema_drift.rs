@@ -81,7 +81,7 @@ impl BinlogChangeStream {
 
     /// Handles a statement whose effect row events do not describe. Inside a transaction, the
     /// report is deferred until the transaction ends.
-    pub(super) async fn handle_notice(&mut self, notice: DriftNotice, seconds: u32) -> Result<()> {
+    async fn handle_notice(&mut self, notice: DriftNotice, seconds: u32) -> Result<()> {
         if let Some(group) = self.group.as_mut().filter(|group| group.begun) {
             group.notices.push(notice);
             return Ok(());

@@ -121,7 +121,7 @@ impl DerefMut for DriverConnection {
 
 impl PostgresConnectOptions {
     /// Returns the host name, IP address or socket directory to connect to.
-    pub(crate) fn destination(&self) -> String {
+    fn destination(&self) -> String {
         self.address
             .map_or_else(|| self.host.clone(), |address| address.to_string())
     }

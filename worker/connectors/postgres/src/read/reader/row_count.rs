@@ -91,7 +91,7 @@ fn table_count_query(host: &PgEndpoint, request: &ReadRequest) -> String {
 }
 
 /// Returns a query whose only row has the row count of each table.
-pub(crate) fn table_counts_sql(host: &PgEndpoint, requests: &[ReadRequest]) -> String {
+fn table_counts_sql(host: &PgEndpoint, requests: &[ReadRequest]) -> String {
     let counts = Vec::from_iter(requests.iter().map(|request| {
         let rows = request
             .condition

@@ -226,7 +226,7 @@ pub(crate) fn request_clause(
 
 /// Builds the `WHERE` clause for a half-open key range. Bounds are passed as parameters, which have
 /// no affinity, so the comparison uses the column's affinity and collation, as the index does.
-pub(crate) fn range_clause(
+fn range_clause(
     table: &TableSchema,
     key: &RangeKey,
     range: &KeyRange,
