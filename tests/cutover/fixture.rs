@@ -2,6 +2,7 @@
 //! cutover commands.
 
 use serde_json::Value;
+use test_support::processes::admin_client::{AdminQuery, query_admin};
 use test_support::processes::sterna_command::{
     CommandOutput, Sterna, SternaProcess, TestDir, short_wait,
 };
@@ -80,8 +81,7 @@ impl CutoverFixture {
     pub async fn until(&self, what: &str, condition: impl Fn(&Value) -> bool) -> Value {
         let condition = &condition;
         until(what, secs(300), || async move {
-            let status = self.run(&["status", "-o", "json"]).await;
-            let status = (status.code == 0).then(|| status.json())?;
+            let status = query_admin(&[&self.address], None, AdminQuery::Job("shop")).await?;
             condition(&status).then_some(status)
         })
         .await

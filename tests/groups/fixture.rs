@@ -3,6 +3,7 @@
 
 use serde_json::Value;
 use test_support::accounts::mysql::{Flavor, GRANTS};
+use test_support::processes::admin_client::{AdminQuery, query_admin};
 use test_support::processes::sterna_command::{
     CommandOutput, Sterna, SternaProcess, TestDir, short_wait,
 };
@@ -176,16 +177,26 @@ impl RunningGroup {
     /// Waits until the group's status satisfies `condition`, and returns that status.
     pub async fn until(&self, what: &str, condition: impl Fn(&Value) -> bool) -> Value {
         until(what, short_wait(), || async {
-            let output = self.run(&["status", "-o", "json"]).await;
-            let status = output.json();
-            assert!(
-                status["phase"].is_string(),
-                "{output}\n{}",
-                self.process.err()
-            );
+            let status = self.status().await;
             condition(&status).then_some(status)
         })
         .await
+    }
+
+    /// Returns the group's status. The CLI runs only if a direct query fails, because it retries
+    /// and reports the reason.
+    async fn status(&self) -> Value {
+        if let Some(status) = query_admin(&[&self.address], None, AdminQuery::Job("shop")).await {
+            return status;
+        }
+        let output = self.run(&["status", "-o", "json"]).await;
+        let status = output.json();
+        assert!(
+            status["phase"].is_string(),
+            "{output}\n{}",
+            self.process.err()
+        );
+        status
     }
 
     /// Runs `cutover` or `reverse`, asserts that it succeeds, and returns its JSON output.

@@ -3,9 +3,8 @@
 use std::future::Future;
 use std::time::{Duration, Instant};
 
-/// Polling intervals as (elapsed ms, interval ms). The interval grows because a poll often starts a
-/// process.
-const POLL_INTERVALS: [(u64, u64); 3] = [(4_000, 250), (1_000, 100), (0, 25)];
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(25);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(250);
 
 /// The minimum timeout of every wait, regardless of the requested deadline. Test machines may be
 /// slow or busy, and a long timeout costs nothing when a test passes. Tests of latency must measure
@@ -22,6 +21,7 @@ where
     let started = Instant::now();
     let deadline = deadline.max(MIN_TIMEOUT);
     loop {
+        let check_started = Instant::now();
         if let Some(found) = check().await {
             return found;
         }
@@ -29,12 +29,15 @@ where
             started.elapsed() < deadline,
             "timed out after {deadline:?} waiting for {what}"
         );
-        let waited = started.elapsed();
-        let mut steps = POLL_INTERVALS.into_iter();
-        let step = steps.find(|(after, _)| waited >= Duration::from_millis(*after));
-        let (_, again) = step.expect("the last interval applies from 0 ms");
-        tokio::time::sleep(Duration::from_millis(again)).await;
+        pause(poll_interval(started.elapsed(), check_started.elapsed())).await;
     }
+}
+
+/// Returns the pause before the next check. A check that starts a process or opens a connection
+/// takes CPU time from the job that it waits for, so a slow check is repeated less often.
+fn poll_interval(waited: Duration, check_time: Duration) -> Duration {
+    let interval = (waited / 16).max(check_time * 8);
+    interval.clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX)
 }
 
 /// Sleeps for `time`. Intended for pacing polls and workload writes.

@@ -11,6 +11,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::OnceLock;
 
 use super::data_dir_template::{self, DataDirTemplate};
+use super::mariadb::is_root;
 use crate::network::ports::{database_port, free_port};
 use crate::skip::report_skip;
 
@@ -527,11 +528,6 @@ fn script_command(script: &str, dir: &Path) -> Command {
         command.env("AS", user);
     }
     command
-}
-
-fn is_root() -> bool {
-    let user = Command::new("id").arg("-u").output();
-    user.is_ok_and(|output| output.stdout.starts_with(b"0\n"))
 }
 
 fn chroot_dir() -> PathBuf {

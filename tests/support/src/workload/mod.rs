@@ -237,8 +237,9 @@ pub async fn wait_replicated(database: &Database, acknowledged: &[u64], deadline
     let mut last = Vec::new();
     let started = Instant::now();
     let deadline = deadline.max(MIN_TIMEOUT);
+    let mut session = None;
     while started.elapsed() < deadline {
-        last = last_sequence_numbers(database, acknowledged.len())
+        last = last_sequence_numbers(database, &mut session, acknowledged.len())
             .await
             .unwrap_or(last);
         if last
@@ -247,6 +248,9 @@ pub async fn wait_replicated(database: &Database, acknowledged: &[u64], deadline
             .all(|(actual, expected)| actual >= expected)
             && !last.is_empty()
         {
+            if let Some(session) = session {
+                session.close().await;
+            }
             return;
         }
         crate::wait::pause(Duration::from_millis(50)).await;
@@ -254,13 +258,21 @@ pub async fn wait_replicated(database: &Database, acknowledged: &[u64], deadline
     panic!("timed out after {deadline:?} waiting for {what}: found {last:?}");
 }
 
-async fn last_sequence_numbers(database: &Database, sessions: usize) -> Option<Vec<u64>> {
-    let mut link = DbSession::open(database).await.ok()?;
+/// Reads through the connection in `kept`, or opens one. A connection is kept unless it fails.
+async fn last_sequence_numbers(
+    database: &Database,
+    kept: &mut Option<DbSession>,
+    sessions: usize,
+) -> Option<Vec<u64>> {
+    let mut link = match kept.take() {
+        Some(link) => link,
+        None => DbSession::open(database).await.ok()?,
+    };
     let mut all = Vec::new();
     for no in 0..sessions {
         all.push(last_sequence_number(&mut link, no as u32).await.ok()?);
     }
-    link.close().await;
+    *kept = Some(link);
     Some(all)
 }
 
