@@ -91,61 +91,6 @@ impl fmt::Display for Cast<'_> {
     }
 }
 
-/// Serializes a side of a cast. A clause or class is written as an object, so that a process that would
-/// take it for a type name cannot decode the job.
-pub(super) mod stored {
-    use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
-    #[derive(Serialize, Deserialize)]
-    #[serde(untagged)]
-    enum Side {
-        Plain(String),
-        Extended { extended: String },
-    }
-
-    impl Side {
-        fn new(text: &str) -> Side {
-            if text == super::CASE_INSENSITIVE || super::split(text).1.is_some() {
-                Side::Extended {
-                    extended: text.to_owned(),
-                }
-            } else {
-                Side::Plain(text.to_owned())
-            }
-        }
-
-        fn into_text(self) -> String {
-            let (Side::Plain(text) | Side::Extended { extended: text }) = self;
-            text
-        }
-    }
-
-    pub(crate) fn serialize<S: Serializer>(text: &str, to: S) -> Result<S::Ok, S::Error> {
-        Side::new(text).serialize(to)
-    }
-
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
-        Side::deserialize(from).map(Side::into_text)
-    }
-
-    pub(crate) mod optional {
-        use super::{Deserialize, Deserializer, Serialize, Serializer, Side};
-
-        pub(crate) fn serialize<S: Serializer>(
-            text: &Option<String>,
-            to: S,
-        ) -> Result<S::Ok, S::Error> {
-            text.as_deref().map(Side::new).serialize(to)
-        }
-
-        pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
-            from: D,
-        ) -> Result<Option<String>, D::Error> {
-            Ok(Option::<Side>::deserialize(from)?.map(Side::into_text))
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -149,7 +149,6 @@ pub struct ColumnRule {
     pub mask: Option<Mask>,
     /// The native target type and the conversion, as a [`Cast`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[serde(with = "cast::stored::optional")]
     pub cast: Option<String>,
     /// The form of the source values, such as the unit of a duration.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -197,10 +196,8 @@ pub struct ComputedColumn {
 pub struct TypeCast {
     /// A case-insensitive glob over native source type names, such as `tinyint(1)*`, or the class
     /// `case-insensitive`, whose columns the planner selects.
-    #[serde(with = "cast::stored")]
     pub from: String,
     /// The native target type and the conversion, as a [`Cast`].
-    #[serde(with = "cast::stored")]
     pub to: String,
 }
 

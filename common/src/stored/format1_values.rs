@@ -36,6 +36,16 @@ const SHARD_RULES: [&str; 3] = [
 
 /// Converts the suspensions, job options and failures at any depth of `document`.
 pub(super) fn migrate(document: &mut Document) {
+    document.items().into_iter().for_each(migrate);
+    // A side of a cast was wrapped in an object if it had a clause or named a class.
+    for side in ["from", "to", "cast"] {
+        if let Some(text) = document
+            .field(side)
+            .and_then(|it| it.take_field("extended"))
+        {
+            document.set_field(side, text);
+        }
+    }
     for suspension in document.list("aside") {
         add_suspension_kind(suspension);
     }
@@ -53,7 +63,6 @@ pub(super) fn migrate(document: &mut Document) {
     if document["what"].is_str() && document["fixes"].is_array() {
         add_remedies(document);
     }
-    document.items().into_iter().for_each(migrate);
 }
 
 fn add_suspension_kind(suspension: &mut Document) {

@@ -123,7 +123,7 @@ mod tests {
             ],
             "casts": [
                 {"from": "(sequence)", "to": r#"["ids","-t.id"]"#},
-                {"from": "tinyint", "to": "boolean"},
+                {"from": {"extended": "case-insensitive"}, "to": "citext"},
             ],
             "rules": [{"table": "(reference tables of a merge)", "filter": member.to_string()}],
         }));
@@ -137,6 +137,7 @@ mod tests {
             json!([{"sequence": "ids", "column": "t.id", "is_negated": true}])
         );
         assert_eq!(spec.casts.len(), 1);
+        assert_eq!(spec.case_insensitive_type(), Some("citext"));
         assert!(spec.is_merged_without_shards() && spec.rules[0].filter.is_none());
     }
 
