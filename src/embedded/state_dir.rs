@@ -11,6 +11,7 @@ use common::base::error_code::{Code, Failure};
 use common::engine::server_url::{names_same_database, shares_host};
 use common::row::digest::RowHasher;
 use common::spec::job::{JobPurpose, JobSpec};
+use common::stored;
 use serde::{Deserialize, Serialize};
 
 use crate::config::endpoint_url::quote;
@@ -135,7 +136,7 @@ impl StateDir {
         private_files::create_dir(&path).map_err(unusable)?;
         let file = path.join(METADATA_FILE);
         let identity = match std::fs::read_to_string(&file) {
-            Ok(text) => serde_json::from_str(&text).map_err(|error| {
+            Ok(text) => stored::from_json(text.as_bytes()).map_err(|error| {
                 let what = format!("{}: {error}", file.display());
                 Failure::new(Code::StateDirDamaged, what)
             })?,
@@ -210,7 +211,7 @@ impl StateDir {
             self.metadata.submitted = Some(job);
             self.create_link();
         }
-        let text = serde_json::to_vec_pretty(&self.metadata)
+        let text = serde_json::to_vec_pretty(&stored::versioned(&self.metadata))
             .map_err(|error| Failure::new(Code::Internal, error.to_string()))?;
         let file = self.path.join(METADATA_FILE);
         private_files::write(&file, &text)
@@ -265,7 +266,7 @@ pub fn submitted_from(dir: &Path) -> Option<SubmittedJob> {
 }
 
 fn read_metadata(dir: &Path) -> Option<StateDirMetadata> {
-    serde_json::from_str(&std::fs::read_to_string(dir.join(METADATA_FILE)).ok()?).ok()
+    stored::from_json(&std::fs::read(dir.join(METADATA_FILE)).ok()?).ok()
 }
 
 /// Returns the `--state-dir` option that selects `dir`, or an empty string if `dir` is the default.

@@ -41,6 +41,7 @@ pub fn plan_assessment(
     slots: u32,
 ) -> Result<Plan, Failure> {
     catalog.objects.clear();
+    catalog.findings = Default::default();
     // Nothing is written, so the target does not limit the number of partitions.
     catalog.target.writers_max = u32::MAX;
     let mut plan = plan::build_plan(catalog, &one_time_copy(spec), seed, slots)?;

@@ -399,6 +399,11 @@ impl Failure {
         self.remedy(Remedy::step(fix))
     }
 
+    /// Adds a manual step after which the job can be resumed.
+    pub fn fix_and_resume(self, step: impl Into<String>) -> Failure {
+        self.remedy(Remedy::step(step).then(Action::Resume))
+    }
+
     /// Adds advice that depends on the kind of job or on how the job is run.
     pub fn remedy(mut self, remedy: impl Into<Remedy>) -> Failure {
         self.add_remedies([remedy.into()]);

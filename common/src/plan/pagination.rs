@@ -1,5 +1,5 @@
-//! Divides a catalog or a plan into a header and pages, so that no gRPC message or Raft log entry
-//! grows with the number of tables.
+//! Divides a catalog or a plan into a header and pages, so that no gRPC message grows
+//! with the number of tables.
 //!
 //! The header is the value without its lists. Appending all pages to the header, in order, restores
 //! the value. A page ends with the item that takes it past [`PAGE_BYTES`].

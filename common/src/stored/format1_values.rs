@@ -114,6 +114,7 @@ fn parse_shard_map(rule: &mut Document) {
     if SHARD_RULES.contains(&rule["table"].as_str().unwrap_or_default())
         && let Some(member) = rule.take_field("filter")
     {
+        rule.set_field("table", "".into());
         rule.set_field("shards", from_json(member.as_str().unwrap_or_default()));
     }
 }

@@ -1,5 +1,5 @@
 //! Versions the documents that Sterna stores outside the Raft log: checkpoints, spools, the schema
-//! files of backups and repair plans.
+//! files of backups, repair plans and `clone.json`.
 //!
 //! A document of an older format is migrated as an untyped [`Document`], and only the result is decoded,
 //! so the live types that it embeds change freely. The replicated state takes the same steps.
@@ -73,9 +73,8 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::base::error_code::Failure;
-    use crate::base::remedy::Action;
     use crate::cdc::{Checkpoint, StaleCause, SuspensionKind};
+    use crate::spec::group::shards;
     use crate::spec::job::JobSpec;
 
     fn read<T: DeserializeOwned>(old: &serde_json::Value) -> T {
@@ -138,20 +137,10 @@ mod tests {
         );
         assert_eq!(spec.casts.len(), 1);
         assert_eq!(spec.case_insensitive_type(), Some("citext"));
-        assert!(spec.is_merged_without_shards() && spec.rules[0].filter.is_none());
-    }
-
-    #[test]
-    fn an_old_fix_gets_its_remedy() {
-        let failure: Failure = read(&json!({
-            "code": crate::base::error_code::Code::SchemaDrift,
-            "what": "altered",
-            "fixes": ["sterna reload -j shop -t orders", "undo it, then resume the job"],
-        }));
-        let remedies = failure.remedies();
-        assert!(remedies[0].reloads_tables());
-        assert_eq!(remedies[1].step, "undo it");
-        assert_eq!(remedies[1].action, Some(Action::Resume));
+        let mut new = spec.clone();
+        shards::configure_member(&mut new, &serde_json::from_value(member).unwrap()).unwrap();
+        assert!(spec.is_merged_without_shards());
+        assert_eq!(spec.rules, new.rules);
     }
 
     #[test]

@@ -31,8 +31,8 @@ fn fixes_stored_as_text_are_classified() {
         "SET x",
     ];
     let stored = json!({"code": "ST2015", "what": "", "fixes": fixes});
-    let mut failure: Failure = serde_json::from_value(stored.clone()).unwrap();
-    assert_eq!(json!(failure), stored);
+    let mut failure: Failure = common::stored::from_json(stored.to_string().as_bytes()).unwrap();
+    assert_eq!(failure.fixes, fixes);
     assert_eq!(backup().advised(failure.clone()).fixes[0], "SET x");
     failure.set_remedies(failure.remedies(), RunMode::Embedded);
     assert!(failure.fixes[0].contains("--reload 't'"));

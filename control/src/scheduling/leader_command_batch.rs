@@ -3,8 +3,9 @@
 //! share one entry.
 //!
 //! Follow-up commands are found by applying the batch to a copy of the state. Correctness does not
-//! depend on that copy, because the proposal applies each command again, to the latest state. If another request changes
-//! the task numbers first, a different waiting task is assigned, which is always safe.
+//! depend on that copy, because the proposal applies each command again, to the latest state. If
+//! another request changes the task numbers first, a different waiting task is assigned, which is
+//! always safe.
 
 use super::cluster_observations::ClusterView;
 use super::scheduler::schedule;

@@ -16,6 +16,31 @@ pub(super) fn migrate_job(job: &mut Document) {
     name_sync_steps(job);
 }
 
+/// Moves the tables and objects of a large catalog from its pages into the job, for [`migrate_job`].
+pub(super) fn join_catalog_pages(state: &mut Document) {
+    let Some(Value::Map(mut staged)) = state.take_field("staged_catalogs") else {
+        return;
+    };
+    if let Some(Value::Map(jobs)) = state.field("jobs") {
+        for (id, job) in jobs {
+            let own = staged.iter_mut().find(|(other, _)| other == id);
+            let (Some((_, own)), Some(catalog)) = (own, job.field("catalog")) else {
+                continue;
+            };
+            for list in ["tables", "objects"] {
+                let pages = own.extract("pages", |page| page[list].is_array());
+                let items = pages
+                    .into_iter()
+                    .flat_map(|mut page| page.extract(list, |_| true));
+                let mut joined = catalog.extract(list, |_| true);
+                joined.extend(items);
+                catalog.set_field(list, Value::Array(joined));
+            }
+        }
+    }
+    state.set_field("staged_catalogs", Value::Map(staged));
+}
+
 /// The planner's inputs were objects without statements.
 fn separate_findings(catalog: &mut Document) {
     let mut take = |kind: &str| catalog.extract("objects", |it| it["kind"].as_str() == Some(kind));
@@ -128,4 +153,85 @@ fn name_sync_steps(job: &mut Document) {
 
 fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use common::assessment::constraint_findings::{ViolatingRows, Violation};
+    use common::cutover::UnrelatedObjects;
+    use common::schema::{CutoverKeys, InspectionFindings};
+    use serde::de::DeserializeOwned;
+    use serde_json::json;
+
+    use super::*;
+
+    /// Returns the job after the migration of a state that has it and its catalog's `pages`.
+    fn migrated(job: &serde_json::Value, pages: &serde_json::Value) -> Document {
+        let state = json!({"jobs": {"1": job}, "staged_catalogs": {"1": {"pages": pages}}});
+        let mut state = from_json(&state.to_string());
+        super::super::from_format1::migrate(&mut state);
+        state["jobs"]["1"].clone()
+    }
+
+    fn decoded<T: DeserializeOwned>(value: &Document) -> T {
+        rmp_serde::from_slice(&crate::document::encode(value)).unwrap()
+    }
+
+    #[test]
+    fn the_findings_of_a_paged_catalog_are_kept() {
+        let job = migrated(
+            &json!({"catalog": {"tables": [], "objects": []}}),
+            &json!([
+                {"tables": [{"key": {"columns": ["id", "sterna:heap 3,7,true"]}}]},
+                {"objects": [
+                    {"kind": "view", "name": "totals"},
+                    {"kind": "unlogged cascades", "undo": ["child"]},
+                ]},
+                {"objects": [
+                    {"kind": "all keys at cutover"},
+                    {"kind": "row claim", "name": "orders"},
+                    {"kind": "unrelated database", "name": "crm"},
+                    {"kind": "inventory", "needs": [r#"{"migrated": {"table": 2}}"#]},
+                ]},
+            ]),
+        );
+        let findings: InspectionFindings = decoded(&job["catalog"]["findings"]);
+        assert_eq!(findings.untraced_children, Some(["child".into()].into()));
+        assert_eq!(findings.cutover_keys, Some(CutoverKeys::All));
+        assert_eq!(findings.claimed_tables, ["orders".into()].into());
+        assert_eq!(findings.unrelated_databases, ["crm"]);
+        assert_eq!(findings.inventory.migrated["table"], 2);
+        assert_eq!(job["catalog"]["objects"].as_array().unwrap().len(), 1);
+        let key: Vec<String> = decoded(&job["catalog"]["tables"][0]["key"]["columns"]);
+        assert_eq!(key, ["id"]);
+    }
+
+    #[test]
+    fn unrelated_objects_and_violations_get_their_own_lists() {
+        let retained = json!({"name": "old", "columns": [], "rows": {"rows": 1, "sum": "ff"}});
+        let entries = ["\0crm", "log", "t\0c", &format!("\u{1}retained {retained}")];
+        let problems = json!([
+            {"column": "\0[\"check\",\"positive\"]", "problems": [{"count": 3, "examples": []}]},
+            {"column": "\0[\"unchecked\",\"key\"]", "problems": [{"count": 0, "examples": []}]},
+            {"column": "price", "problems": []},
+        ]);
+        let job = migrated(
+            &json!({
+                "cutover": {"switch": {"unrelated_tables": entries}},
+                "verdicts": [{"problems": problems}],
+            }),
+            &json!([]),
+        );
+        let unrelated: UnrelatedObjects = decoded(&job["cutover"]["switch"]["unrelated"]);
+        assert_eq!([unrelated.databases, unrelated.tables], [["crm"], ["log"]]);
+        assert_eq!(unrelated.columns[0].name, "c");
+        assert_eq!(unrelated.retained_tables[0].rows.sum, 255);
+        let violations: Vec<ViolatingRows> = decoded(&job["verdicts"][0]["violations"]);
+        assert_eq!(
+            (violations[0].violation, violations[0].count),
+            (Violation::Check, 3)
+        );
+        assert_eq!(violations[1], ViolatingRows::unchecked("key".into()));
+        assert_eq!(job["verdicts"][0]["problems"].as_array().unwrap().len(), 1);
+    }
 }

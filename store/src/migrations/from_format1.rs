@@ -6,6 +6,7 @@ use common::stored::document::{Document, Edit};
 pub(super) fn migrate(state: &mut Document) {
     // The job of a partly logged plan still has its catalog, and is planned again.
     state.take_field("staged_plans");
+    format1_job_values::join_catalog_pages(state);
     for job in state.list("jobs") {
         format1_scheduling::migrate_job(job);
         format1_job_values::migrate_job(job);

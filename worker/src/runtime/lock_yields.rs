@@ -204,12 +204,12 @@ fn exit_stalled(task: Option<&TaskKind>, status: &LockStatus) -> UnitExit {
     let (cause, fix) = if status.is_waiting {
         (
             "another session holds a lock that the job needs",
-            "end that session's transaction, then resume the job",
+            "end that session's transaction",
         )
     } else {
         (
             "other sessions on the source or the target keep requesting a lock that the job holds",
-            "suspend the statements that need the lock (on SQLite, use WAL mode), then resume the job",
+            "suspend the statements that need the lock (on SQLite, use WAL mode)",
         )
     };
     let table = status
@@ -220,7 +220,7 @@ fn exit_stalled(task: Option<&TaskKind>, status: &LockStatus) -> UnitExit {
     let what = format!("no progress after {STALLED_YIELDS_MAX} lock conflicts{table}: {cause}");
     UnitExit::Report(WorkUnitOutcome::Failed {
         class: ErrorClass::Transient,
-        failure: Failure::new(code, what).fix(fix),
+        failure: Failure::new(code, what).fix_and_resume(fix),
     })
 }
 

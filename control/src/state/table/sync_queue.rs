@@ -121,10 +121,7 @@ impl State {
         let failure = tables.keys().next().map(|no| job.stale_table_failure(*no));
         if let Some(mut failure) = failure.clone().filter(|_| in_a_row >= SYNCS_IN_A_ROW_MAX) {
             failure.what = format!("after {in_a_row} syncs in a row, {}", failure.what);
-            self.fail(
-                id,
-                failure.fix("remove the cause on the source, and resume the job"),
-            );
+            self.fail(id, failure.fix_and_resume("remove the cause on the source"));
             return true;
         }
         if in_a_row >= CONFLICTING_SYNCS_MAX {

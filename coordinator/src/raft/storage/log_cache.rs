@@ -9,7 +9,7 @@ use std::ops::{Bound, RangeBounds};
 use crate::raft::types_and_encoding::LogEntry;
 
 const ENTRIES_MAX: usize = 512;
-/// Limit of the encoded size. Decoded pages of a plan take three times as much memory.
+/// Limit of the encoded size.
 const BYTES_MAX: usize = 8 << 20;
 
 /// A contiguous sequence of Raft log entries that ends with the newest.

@@ -405,9 +405,9 @@ async fn inspect_source_tables(
         .filter(|_| ctx.job.spec.has_fixed_tables())
     {
         let what = format!("table {name} no longer exists on the active side");
-        let fix = "create the table again, empty, wherever it was dropped, then resume the job";
+        let fix = "create the table again, empty, wherever it was dropped";
         return Err(Error::refused(
-            Failure::new(Code::SchemaDrift, what).fix(fix),
+            Failure::new(Code::SchemaDrift, what).fix_and_resume(fix),
         ));
     }
     Ok((seen, dropped.into_values().collect()))

@@ -22,7 +22,7 @@ pub(crate) async fn require_write_block(ctx: &TaskContext) -> Result<()> {
     let what = "the inactive side accepts writes: it was unblocked, or lost its write block in a \
                 failover or restore, and may lack the last writes before the switch";
     let failure = Failure::new(Code::WrongState, what)
-        .fix("if its address leads to the wrong server, correct the address and resume the job")
+        .fix_and_resume("if its address leads to the wrong server, correct the address")
         .fix("otherwise keep applications away from it, and complete the job")
         .fix(
             "to be able to switch back, then run `sterna clone ACTIVE INACTIVE --follow --resync`",

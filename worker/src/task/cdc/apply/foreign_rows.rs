@@ -152,6 +152,6 @@ fn collision_error(table: &ReplicatedTable, key: &OwnedRow) -> Error {
         table.plan.target.full_name(),
         cells.join(", ")
     );
-    let fix = "give that target row another key, and resume the job";
-    Error::refused(Failure::new(Code::TargetRejected, what).fix(fix))
+    let fix = "give that target row another key";
+    Error::refused(Failure::new(Code::TargetRejected, what).fix_and_resume(fix))
 }

@@ -137,7 +137,7 @@ fn refusal(table: &str, what: String) -> Error {
     Error::refused(
         Failure::new(Code::SchemaDrift, what)
             .remedy(Remedy::new(StepKind::ExcludeTable, exclude))
-            .fix("or undo the rename on the source, and resume the job"),
+            .fix_and_resume("or undo the rename on the source"),
     )
 }
 

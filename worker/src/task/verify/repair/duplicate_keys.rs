@@ -49,9 +49,9 @@ pub(super) async fn widen(
             "table {} has several rows with one key on the target",
             range.table.target.full_name()
         );
-        let fix = "delete these rows on the target, and resume the job";
+        let fix = "delete these rows on the target";
         return Err(Error::refused(
-            Failure::new(Code::TargetRejected, what).fix(fix),
+            Failure::new(Code::TargetRejected, what).fix_and_resume(fix),
         ));
     }
     Ok(has_duplicates.then_some(widened))

@@ -287,7 +287,7 @@ async fn ensure_target_is_idle(range: &RangeReader<'_>, compared: Digest) -> Res
     );
     let failure = Failure::new(Code::TargetActive, what)
         .fix("check whether source and target are swapped")
-        .fix("stop the writes to the target, and resume the job");
+        .fix_and_resume("stop the writes to the target");
     Err(Error::refused(failure))
 }
 
@@ -296,8 +296,8 @@ fn unowned_rows_error(range: &RangeReader<'_>) -> Error {
         "rows of {} differ from the source, but the job's row filter does not show whether they belong to the job",
         range.table.target.full_name()
     );
-    let fix = "delete the job's outdated rows on the target and resume the job";
-    Error::refused(Failure::new(Code::TargetActive, what).fix(fix))
+    let fix = "delete the job's outdated rows on the target";
+    Error::refused(Failure::new(Code::TargetActive, what).fix_and_resume(fix))
 }
 
 /// Returns the target's digest, the differences, and their source rows, which are staged in the

@@ -187,9 +187,9 @@ impl RowSaver {
             host_name(),
             self.shared.saved_rows.directory().display()
         );
-        let mut failure = Failure::new(Code::StateDirFull, what).fix(format!(
-        "move the saved files elsewhere, raise {LIMIT_VARIABLE} or set {DIRECTORY_VARIABLE}, and resume the job"
-    ));
+        let mut failure = Failure::new(Code::StateDirFull, what).fix_and_resume(format!(
+            "move the saved files elsewhere, raise {LIMIT_VARIABLE} or set {DIRECTORY_VARIABLE}"
+        ));
         let job = &self.job;
         // Another resync needs all of its overrides again.
         let flags = if job.spec.overrides.allow_mass_delete {
