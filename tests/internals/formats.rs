@@ -19,7 +19,7 @@ use common::protocol::table_sync::SyncContext;
 use common::protocol::task::TaskKind;
 use common::row::conversion::{Conversion, Converter};
 use common::row::digest::Digest;
-use common::schema::{CanonicalType, StoredForm, TableSchema};
+use common::schema::{CanonicalType, Catalog, StoredForm, TableSchema};
 use common::spec::group::GroupMember;
 use common::spec::job::{DroppedTablePolicy, JobPurpose, JobSpec, SpecProblem};
 use common::verify::TableRange;
@@ -51,6 +51,7 @@ fn serialized_formats_match_golden_files() {
         .json::<TableSchema>("values/table_schema")
         .json::<TableRange>("values/table_range")
         .json::<JobSpec>("values/job_spec")
+        .message_pack::<Catalog>("values/catalog")
         .json::<Plan>("values/plan")
         .message_pack::<SyncContext>("values/table_sync")
         .message_pack::<SourceOrigin>("values/source_origin")

@@ -509,6 +509,7 @@ pub struct Catalog {
     /// The server instances that answered. None outside a job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub servers: Option<server_identity::JobServers>,
+    #[serde(default)]
     pub findings: InspectionFindings,
 }
 

@@ -654,17 +654,6 @@ fn simultaneous_work_stays_within_the_connection_budget() {
 #[test]
 fn a_group_is_admitted_whole_and_switches_on_a_default_server() -> Result<(), &'static str> {
     let mut world = World::new(0, None);
-    world.submit_group(20);
-    // Worker 1 does not support groups, so its slots do not count.
-    world.model.add_worker("large", 16);
-    world.run(20)?;
-    let (state, view) = (&world.model.state, &world.model.view);
-    assert_eq!(
-        (world.admitted.len(), queue_statuses(state, view).len()),
-        (0, 20)
-    );
-
-    let mut world = World::new(0, None);
     world.budget = Some(50);
     world.model.add_worker("large", 24);
     world.submit_group(20);

@@ -178,7 +178,7 @@ fn an_early_read_back_does_not_count_for_a_changed_table() {
 fn a_busy_source_and_a_live_job_get_no_early_read_back() {
     let mut run = Run::new(Some(CdcAvailability::Usable));
     run.until(Phase::Indexing, |lease, kind| {
-        let result = TaskResult::Settled(WriteDetectionResult::Unknown);
+        let result = TaskResult::Probed(WriteDetectionResult::Unknown, None);
         matches!(kind, TaskKind::ProbeWrites { .. })
             .then_some(Command::RecordTask { lease, result })
     });

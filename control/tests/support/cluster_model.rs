@@ -249,7 +249,10 @@ impl ClusterModel {
                 let results = members.iter().map(|kind| self.task_result(kind, unmoved));
                 TaskResult::Batch(results.collect())
             }
-            TaskKind::Settle { .. } | TaskKind::ProbeWrites { .. } if !unmoved => {
+            TaskKind::ProbeWrites { .. } if !unmoved => {
+                TaskResult::Probed(WriteDetectionResult::Unknown, None)
+            }
+            TaskKind::Settle { .. } if !unmoved => {
                 TaskResult::Settled(WriteDetectionResult::Unknown)
             }
             TaskKind::Secure => {

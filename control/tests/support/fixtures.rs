@@ -89,9 +89,8 @@ pub fn copy_task_result(task: &TaskKind) -> TaskResult {
         TaskKind::Batch(members) => {
             TaskResult::Batch(members.iter().map(copy_task_result).collect())
         }
-        TaskKind::Settle { .. } | TaskKind::ProbeWrites { .. } => {
-            TaskResult::Settled(WriteDetectionResult::Unmoved)
-        }
+        TaskKind::ProbeWrites { .. } => TaskResult::Probed(WriteDetectionResult::Unmoved, None),
+        TaskKind::Settle { .. } => TaskResult::Settled(WriteDetectionResult::Unmoved),
         TaskKind::Verify { expected, .. } => TaskResult::Digested(*expected),
         TaskKind::Resolve { .. } => TaskResult::Resolved {
             committed: 0,

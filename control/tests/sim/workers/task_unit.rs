@@ -288,13 +288,8 @@ impl TaskUnit {
             TaskKind::Create => wire
                 .execute(session, |t| t.create_metadata(session))
                 .map(|_| TaskResult::Done)?,
-            TaskKind::Settle { .. } | TaskKind::ProbeWrites { .. } => {
-                TaskResult::Settled(if wire.rng.chance(500) {
-                    WriteDetectionResult::Unmoved
-                } else {
-                    WriteDetectionResult::Unknown
-                })
-            }
+            TaskKind::Settle { .. } => TaskResult::Settled(detect_writes(wire)),
+            TaskKind::ProbeWrites { .. } => TaskResult::Probed(detect_writes(wire), None),
             kind @ TaskKind::Verify { .. } => read_back(&kind, wire, session, tables)?,
             TaskKind::Resolve {
                 units,
@@ -483,5 +478,13 @@ pub fn load_result(no: PartitionNo) -> LoadSummary {
             rows,
             sum: u128::from(no.0 + 1) << 64,
         },
+    }
+}
+
+fn detect_writes(wire: &mut TargetConnection) -> WriteDetectionResult {
+    if wire.rng.chance(500) {
+        WriteDetectionResult::Unmoved
+    } else {
+        WriteDetectionResult::Unknown
     }
 }
