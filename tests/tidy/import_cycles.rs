@@ -69,6 +69,10 @@ fn module_sources(root: &str) -> ModuleSources {
 /// rewritten to refer to the file's own module.
 fn production_code(text: &str) -> String {
     let own = text.split("mod tests {").next().unwrap_or_default();
+    // Visibility does not affect imports.
+    let own = &own
+        .replace("pub(crate) ", "pub ")
+        .replace("pub(super) ", "pub ");
     let (mut code, mut is_within) = (String::new(), false);
     for (_, line) in code_lines(own) {
         let opens = line.trim_start_matches("pub ").starts_with("mod ") && line.ends_with('{');

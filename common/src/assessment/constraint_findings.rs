@@ -1,9 +1,7 @@
-//! The violations of the target's constraints, as workers report them and as findings.
-
-use serde::{Deserialize, Serialize};
+//! Turns the violations of the target's constraints into findings.
 
 use super::finding::{Finding, Severity};
-use super::scan_result::Example;
+use super::scan_result::{ViolatingRows, Violation};
 use crate::spec::job::JobSpec;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -13,45 +11,6 @@ pub enum ConstraintKind {
     /// The column's type, which is violated only if the server raises an error.
     Type,
     ForeignKey,
-}
-
-/// The way in which rows conflict with a constraint.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Violation {
-    Duplicate,
-    /// A duplicate that arises only through a loss that the job has not accepted.
-    DuplicateIfAccepted,
-    /// A duplicate of a row that the target keeps.
-    Occupied,
-    Check,
-    /// The server raises an error. The evaluation ends after a few such rows.
-    Rejected,
-    MissingParent,
-    /// A missing parent of a key that holds on the source, which fails the final verification.
-    LostParent,
-    Unchecked,
-}
-
-/// The rows that violate one constraint.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ViolatingRows {
-    pub violation: Violation,
-    /// The constraint's title.
-    pub constraint: String,
-    pub count: u64,
-    pub examples: Vec<Example>,
-}
-
-impl ViolatingRows {
-    pub fn unchecked(constraint: String) -> ViolatingRows {
-        ViolatingRows {
-            violation: Violation::Unchecked,
-            constraint,
-            count: 0,
-            examples: Vec::new(),
-        }
-    }
 }
 
 impl Violation {

@@ -439,7 +439,24 @@ pub struct UnrelatedObjects {
     pub tables: Vec<String>,
     /// Those of `tables` that are excluded only while they are unchanged.
     pub retained_tables: Vec<retained_tables::RetainedTable>,
-    pub columns: Vec<target_only_columns::TargetOnlyColumn>,
+    pub columns: Vec<TargetOnlyColumn>,
+}
+
+/// A column of a target table that its source table lacks.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TargetOnlyColumn {
+    /// The full name of the table on the target.
+    pub table: String,
+    pub name: String,
+}
+
+impl TargetOnlyColumn {
+    pub fn new(table: &str, name: &str) -> TargetOnlyColumn {
+        TargetOnlyColumn {
+            table: table.to_owned(),
+            name: name.to_owned(),
+        }
+    }
 }
 
 /// The method of blocking writes on the source: `stop` under `[cutover]`. All methods except

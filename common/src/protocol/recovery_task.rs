@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::table_sync::SyncStep;
 use crate::base::id::TableNo;
 use crate::cdc::{Checkpoint, Position, ResyncSnapshots, StartPosition, UnreplicatedTables};
 use crate::schema::server_identity::{JobServers, ServerInstance};
@@ -51,6 +50,20 @@ pub enum ResyncTask {
         has_unique_indexes: bool,
         abandoned_lanes: Vec<u32>,
     },
+}
+
+/// A step of a sync that concerns all of its tables.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SyncStep {
+    /// Fence CDC, and wait until every logged commit is visible on the source. Returns `Followed`.
+    Hold,
+    /// Create the definitions that the rows need. Returns `Prepared`.
+    Prepare,
+    /// Store what the replay needs. Without a replay, only fence the abandoned lanes.
+    Seal,
+    /// Create the missing indexes and foreign keys.
+    Finish,
 }
 
 /// A table, or one key range or hash slice of it.

@@ -68,20 +68,6 @@ pub enum SyncMode {
     NoReplay,
 }
 
-/// A step of a sync that concerns all of its tables.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum SyncStep {
-    /// Fence CDC, and wait until every logged commit is visible on the source. Returns `Followed`.
-    Hold,
-    /// Create the definitions that the rows need. Returns `Prepared`.
-    Prepare,
-    /// Store what the replay needs. Without a replay, only fence the abandoned lanes.
-    Seal,
-    /// Create the missing indexes and foreign keys.
-    Finish,
-}
-
 /// The scope of the running or the most recent sync of a job.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

@@ -6,18 +6,19 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::lease::Epoch;
+use super::recovery_task::SyncStep;
 use super::recovery_task::{FailoverTask, RecoveryResult, ResyncPart, ResyncTask};
 use super::snapshot_task::{SnapshotResult, SnapshotTask};
-use super::table_sync::SyncStep;
 use super::task_findings::TaskFindings;
-use crate::assessment::constraint_findings::ViolatingRows;
+use crate::assessment::scan_result::ViolatingRows;
 use crate::base::id::{JobId, JobUid, PartitionNo, TableNo};
 use crate::cdc::foreign_key_cascade::MissedCascades;
 use crate::cdc::{Checkpoint, Position, StartPosition, UnreplicatedTables};
 use crate::cutover::CutoverTask;
-use crate::plan::PartitionSpec;
 use crate::plan::preflight_result::Check;
+use crate::plan::{PartitionSpec, Plan};
 use crate::row::digest::Digest;
+use crate::schema::inventory::Item;
 use crate::schema::ported_object::{ObjectStatus, PortState};
 use crate::schema::{Catalog, KeyRange, KeySample, RangeKey, WriteCounters};
 use crate::verify::{
@@ -539,13 +540,7 @@ pub enum TaskResult {
     Prepared(BTreeSet<TableNo>),
     Snapshot(SnapshotResult),
     Recovered(Box<RecoveryResult>),
-    /// The CDC start position, the source's write counters read just after it, and the tables that
-    /// were altered since planning.
-    Secured {
-        secured: StartPosition,
-        mark: Option<WriteCounters>,
-        outdated: BTreeSet<TableNo>,
-    },
+    Secured(Box<SecuredSource>),
     /// The checkpoint at which a CDC task or table swap ended.
     Followed(Box<Checkpoint>),
     /// The checkpoint at which a CDC task ended, with the revised objects for the plan.
@@ -577,15 +572,51 @@ pub enum TaskResult {
     },
 }
 
+impl Plan {
+    /// Adds the omissions that a task has found to its result.
+    pub fn attach_items(&self, result: TaskResult, items: Vec<Item>) -> TaskResult {
+        if !self.strategy.lists_omissions {
+            return result;
+        }
+        result.with_findings(|findings| _ = findings.omitted.splice(..0, items))
+    }
+}
+
 impl TaskResult {
-    /// Returns the result of a `Secure` task that has found no altered table.
-    pub fn secured(secured: StartPosition, mark: Option<WriteCounters>) -> TaskResult {
-        TaskResult::Secured {
-            secured,
-            mark,
-            outdated: BTreeSet::new(),
+    pub fn with_findings(self, add: impl FnOnce(&mut TaskFindings)) -> TaskResult {
+        let (result, mut findings) = self.split_findings();
+        add(&mut findings);
+        if findings == TaskFindings::default() {
+            return result;
+        }
+        TaskResult::WithFindings(Box::new((result, findings)))
+    }
+
+    pub fn split_findings(self) -> (TaskResult, TaskFindings) {
+        match self {
+            TaskResult::WithFindings(parts) => *parts,
+            result => (result, TaskFindings::default()),
         }
     }
+
+    /// Returns the result of a `Secure` task that has found no altered table.
+    pub fn secured(start: StartPosition, mark: Option<WriteCounters>) -> TaskResult {
+        TaskResult::Secured(Box::new(SecuredSource {
+            start,
+            mark,
+            outdated: BTreeSet::new(),
+        }))
+    }
+}
+
+/// The result of [`TaskKind::Secure`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SecuredSource {
+    pub start: StartPosition,
+    /// The source's write counters, read just after the position.
+    pub mark: Option<WriteCounters>,
+    /// The tables that were altered since planning.
+    pub outdated: BTreeSet<TableNo>,
 }
 
 /// The result of [`TaskKind::Catalogue`]: schema changes and unchanged tables on the source.

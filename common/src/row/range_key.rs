@@ -2,8 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::row_hash::RowHash;
-
 /// The columns to which a table's ranges apply, and the meaning of the bounds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Vec<String>", into = "Vec<String>")]
@@ -17,7 +15,7 @@ pub enum RangeKind {
     /// The bounds are values of the columns.
     #[default]
     Values,
-    /// The bounds are class numbers of the columns' [`RowHash`], which has this many classes.
+    /// The bounds are class numbers of the columns' `RowHash`, which has this many classes.
     HashClasses(u32),
     /// The bounds are row positions, which are valid only in the job's snapshot.
     SnapshotPages,
@@ -33,17 +31,6 @@ impl RangeKey {
             columns,
             kind: RangeKind::Values,
         }
-    }
-
-    /// Returns the hash whose classes the ranges select, if they do.
-    pub fn row_hash(&self) -> Option<RowHash> {
-        let RangeKind::HashClasses(classes) = self.kind else {
-            return None;
-        };
-        Some(RowHash {
-            columns: self.columns.clone(),
-            classes,
-        })
     }
 }
 

@@ -67,6 +67,19 @@ impl RowHash {
     }
 }
 
+impl RangeKey {
+    /// Returns the hash whose classes the ranges select, if they do.
+    pub fn row_hash(&self) -> Option<RowHash> {
+        let RangeKind::HashClasses(classes) = self.kind else {
+            return None;
+        };
+        Some(RowHash {
+            columns: self.columns.clone(),
+            classes,
+        })
+    }
+}
+
 fn class_bound(class: u32) -> KeyBound {
     KeyBound(vec![class.to_string()])
 }

@@ -20,8 +20,8 @@ pub mod view_digest;
 
 use serde::{Deserialize, Serialize};
 
-use crate::assessment::constraint_findings::ViolatingRows;
 use crate::assessment::scan_result::ColumnProblems;
+use crate::assessment::scan_result::ViolatingRows;
 use crate::base::id::{JobUid, TableNo};
 use crate::row::digest::Digest;
 use crate::schema::KeyRange;

@@ -11,8 +11,9 @@ use common::cdc::{
 use common::cutover::Side;
 use common::protocol::lease::Lease;
 use common::protocol::messages::WorkOrder;
+use common::protocol::recovery_task::SyncStep;
 use common::protocol::recovery_task::{RecoveryResult, RewrittenRows};
-use common::protocol::table_sync::{SyncRequest, SyncStep};
+use common::protocol::table_sync::SyncRequest;
 use common::protocol::task::{CdcStopPoint, SchemaCheckResult, TaskKind, TaskResult};
 use common::schema::{InspectedTable, KeySample};
 use common::spec::job::DroppedTablePolicy;

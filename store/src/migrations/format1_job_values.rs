@@ -157,7 +157,7 @@ fn text(value: &Value) -> &str {
 
 #[cfg(test)]
 mod tests {
-    use common::assessment::constraint_findings::{ViolatingRows, Violation};
+    use common::assessment::scan_result::{ViolatingRows, Violation};
     use common::cutover::UnrelatedObjects;
     use common::schema::{CutoverKeys, InspectionFindings};
     use serde::de::DeserializeOwned;

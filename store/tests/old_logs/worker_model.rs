@@ -8,11 +8,11 @@ use common::cdc::{CdcAvailability, Checkpoint};
 use common::cutover::CutoverOperation;
 use common::protocol::lease::{Lease, WorkUnit};
 use common::protocol::messages::WorkOrder;
+use common::protocol::recovery_task::SyncStep;
 use common::protocol::recovery_task::{NewSource, RecoveryResult, ResyncTask};
 use common::protocol::snapshot_task::{
     OpenedSnapshot, SnapshotResult, SnapshotRowCounts, SnapshotTask, SourceActivity, TableCount,
 };
-use common::protocol::table_sync::SyncStep;
 use common::protocol::task::{TableSwapTask, TaskKind, TaskResult};
 use common::schema::{Catalog, ExistingObjects, InspectedTable, KeySample};
 use control::scheduling::directives::worker_directives;

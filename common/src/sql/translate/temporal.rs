@@ -390,13 +390,7 @@ impl<'a> Context<'a> {
                 let value = self.time_argument(rest)?;
                 self.format(&value, format)
             }
-            (F::DayNumber, [value]) => {
-                let date = self.time_function(F::Date, std::slice::from_ref(value))?;
-                let date = self.without_zero_date(&date)?;
-                let epoch = self.temporal_literal("1970-01-01", Kind::Date)?;
-                let days = self.apply(Operation::DaysBetween, &[&date, &epoch], Kind::Integer)?;
-                self.build("({0} + 719528)", &[&days], Kind::Integer)
-            }
+            (F::DayNumber, [value]) => self.day_number(value),
             (F::Part, [field, value]) => {
                 let number =
                     self.extract(named_field(field.as_text().unwrap_or_default())?, value)?;
@@ -409,6 +403,14 @@ impl<'a> Context<'a> {
             (F::InZone, [zone, value]) => self.in_zone(zone, value),
             _ => unsupported("a date or time function with these arguments"),
         }
+    }
+
+    fn day_number(&mut self, value: &Value) -> Result<Value> {
+        let date = self.time_function(TimeFunction::Date, std::slice::from_ref(value))?;
+        let date = self.without_zero_date(&date)?;
+        let epoch = self.temporal_literal("1970-01-01", Kind::Date)?;
+        let days = self.apply(Operation::DaysBetween, &[&date, &epoch], Kind::Integer)?;
+        self.build("({0} + 719528)", &[&days], Kind::Integer)
     }
 
     fn in_zone(&mut self, zone: &Value, value: &Value) -> Result<Value> {

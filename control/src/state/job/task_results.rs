@@ -5,7 +5,9 @@ use crate::state::{CopyConsistency, Job, Rejected};
 use common::base::error_code::{Code, Failure};
 use common::base::id::{PartitionNo, TableNo};
 use common::protocol::recovery_task::RecoveryResult;
-use common::protocol::task::{TargetRangeScan, TaskKind, TaskResult, WriteDetectionResult};
+use common::protocol::task::{
+    SecuredSource, TargetRangeScan, TaskKind, TaskResult, WriteDetectionResult,
+};
 use common::row::digest::Digest;
 
 impl Job {
@@ -116,22 +118,7 @@ impl Job {
             (TaskKind::Objects, TaskResult::Surveyed(found)) => {
                 self.record_schema_changes(found.changed)
             }
-            (
-                TaskKind::Secure,
-                TaskResult::Secured {
-                    secured,
-                    mark,
-                    outdated,
-                },
-            ) => {
-                self.record_start_position(secured, mark);
-                if !outdated.is_empty() {
-                    self.reload_outdated_tables(&outdated);
-                }
-                if self.spec.adopt {
-                    self.begin_adoption();
-                }
-            }
+            (TaskKind::Secure, TaskResult::Secured(start)) => self.record_secured(*start),
             (TaskKind::Follow { .. } | TaskKind::Drain(_), TaskResult::Followed(checkpoint)) => {
                 return Ok(self.record_checkpoint(*checkpoint));
             }
@@ -183,6 +170,16 @@ impl Job {
             .iter()
             .flat_map(|swap| &swap.foreign_keys);
         self.dropped_foreign_keys.extend(dropped.cloned());
+    }
+
+    fn record_secured(&mut self, found: SecuredSource) {
+        self.record_start_position(found.start, found.mark);
+        if !found.outdated.is_empty() {
+            self.reload_outdated_tables(&found.outdated);
+        }
+        if self.spec.adopt {
+            self.begin_adoption();
+        }
     }
 
     fn record_digest(&mut self, kind: &TaskKind, found: Digest) -> Result<(), Failure> {

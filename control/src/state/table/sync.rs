@@ -10,8 +10,9 @@ use crate::state::cdc::recovery_state::{Resync, ResyncStatus, ResyncStep};
 use crate::state::{EventKind, Job, Phase, State};
 use common::base::id::{JobId, TableNo, TaskNo};
 use common::cdc::{Checkpoint, Position, StaleCause, StartPosition};
+use common::protocol::recovery_task::SyncStep;
 use common::protocol::recovery_task::{RecoveryResult, ResyncTask};
-use common::protocol::table_sync::{FinishedWork, SyncContext, SyncMode, SyncStep};
+use common::protocol::table_sync::{FinishedWork, SyncContext, SyncMode};
 use common::protocol::task::{CdcStopPoint, TaskKind, TaskResult};
 use common::spec::job::RewriteOverrides;
 

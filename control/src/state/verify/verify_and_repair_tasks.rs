@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use crate::state::{Job, Phase, State, Task, TaskStage};
-use common::assessment::constraint_findings::ViolatingRows;
+use common::assessment::scan_result::ViolatingRows;
 use common::assessment::scan_result::merge_problems;
 use common::base::id::{JobId, PartitionNo, TableNo};
 use common::base::limits::DIFFERENCES_PER_JOB;

@@ -5,10 +5,11 @@ use common::base::error_code::Code;
 use common::base::id::TableNo;
 use common::cdc::{Checkpoint, Resynced, StartPosition};
 use common::protocol::lease::{Lease, WorkUnit};
+use common::protocol::recovery_task::SyncStep;
 use common::protocol::recovery_task::{
     FailoverTask, NewSource, RecoveryResult, ResyncPart, ResyncTask, RewrittenRows,
 };
-use common::protocol::table_sync::{SyncContext, SyncStep};
+use common::protocol::table_sync::SyncContext;
 use common::protocol::task::TaskResult;
 use common::schema::server_identity::JobServers;
 use common::schema::{KeyBound, KeySample};

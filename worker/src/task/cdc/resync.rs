@@ -11,8 +11,9 @@ use common::cdc::{
 };
 use common::plan::TablePlan;
 use common::protocol::lease::WorkUnit;
+use common::protocol::recovery_task::SyncStep;
 use common::protocol::recovery_task::{RecoveryResult, ResyncTask};
-use common::protocol::table_sync::{SyncContext, SyncMode, SyncStep};
+use common::protocol::table_sync::{SyncContext, SyncMode};
 use common::protocol::task::TaskResult;
 use common::schema::TableSchema;
 use common::schema::difference::TableChange;

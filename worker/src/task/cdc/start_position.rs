@@ -13,6 +13,7 @@ use common::base::id::TableNo;
 use common::base::remedy::{Action, Remedy};
 use common::cdc::{StartPosition, UnreplicatedTables};
 use common::plan::TablePlan;
+use common::protocol::task::SecuredSource;
 use common::protocol::task::TaskResult;
 use common::schema::TableSchema;
 use common::schema::table_index::TableIndex;
@@ -73,11 +74,11 @@ pub(crate) async fn run(ctx: &TaskContext) -> Result<TaskResult> {
         let what = format!("table {name} was altered after its reload was planned");
         return Err(Error::permanent(Code::SchemaDrift, what));
     }
-    Ok(TaskResult::Secured {
-        secured: start_position,
+    Ok(TaskResult::Secured(Box::new(SecuredSource {
+        start: start_position,
         mark: marker,
         outdated,
-    })
+    })))
 }
 
 /// Starts the schema history of reverse replication before the commit point. Otherwise a rename just

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use common::base::error_code::{Code, ErrorClass, Failure};
 use common::base::id::TableNo;
-use common::cutover::target_only_columns::{self, TargetOnlyColumn};
 use common::cutover::{
     CutoverTask, ReverseReplication, Side, WriteBlockMethod, block_scope, key_generators,
     reverse_replication_plan, schema_changes,
 };
+use common::cutover::{TargetOnlyColumn, target_only_columns};
 use common::plan::preflight_result::{Check, CheckOutcome, CheckScope};
 use common::plan::{self, Plan, naming};
 use common::schema::table_index::TableIndex;

@@ -8,9 +8,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use common::assessment::constraint_findings::{ConstraintKind, ViolatingRows, Violation};
+use common::assessment::constraint_findings::ConstraintKind;
 use common::assessment::constraint_plan::{Constraint, ConstraintPlan, Probe, plan_constraints};
 use common::assessment::converted_rows::{ConvertedRow, Fit, RowConverter};
+use common::assessment::scan_result::{ViolatingRows, Violation};
 use common::assessment::scanner::ScanContext;
 use common::base::error_code::ErrorClass;
 use common::base::id::TableNo;

@@ -6,9 +6,10 @@ use std::fs::File;
 use std::io::{BufWriter, Write};
 use std::os::unix::fs::FileExt;
 
-use common::assessment::constraint_findings::{ConstraintKind, Violation};
+use common::assessment::constraint_findings::ConstraintKind;
 use common::assessment::constraint_plan::Constraint;
 use common::assessment::scan_result::Example;
+use common::assessment::scan_result::Violation;
 use common::row::digest::RowHasher;
 use connector_base::Result;
 

@@ -51,13 +51,8 @@ async fn rewrite_ranges(
     } else {
         spec.ranges.clone()
     };
-    let mut range = RangeReader::new(
-        ctx,
-        ctx.table(no)?,
-        RangeKey::values(spec.keys),
-        at_target,
-        None,
-    )?;
+    let key = RangeKey::values(spec.keys);
+    let mut range = RangeReader::new(ctx, ctx.table(no)?, key, at_target, None)?;
     // The snapshot has stored a protected table, and serves it only by whole partitions.
     let current = ctx
         .shared

@@ -176,9 +176,8 @@ impl<'a> RequiredObjects<'a> {
         required.missing.extend(&alteration.objects);
         required.missing.retain(|it| it.kind == "extension");
         if !required.missing.is_empty() {
-            let installed =
-                query_first_column(session, "SELECT extname::text FROM pg_catalog.pg_extension")
-                    .await?;
+            let sql = "SELECT extname::text FROM pg_catalog.pg_extension";
+            let installed = query_first_column(session, sql).await?;
             required.missing.retain(|it| !installed.contains(&it.name));
         }
         let referenced = referenced_objects(alteration);
@@ -193,10 +192,8 @@ impl<'a> RequiredObjects<'a> {
         for object in referenced {
             let former = former_type(alteration, &object.name);
             let Some(found) = existing.get(&object_key(object)) else {
-                if required
-                    .rename_type(alteration, object, &existing)
-                    .is_none()
-                {
+                let renamed = required.rename_type(alteration, object, &existing);
+                if renamed.is_none() {
                     required.missing.push(object);
                 }
                 continue;
