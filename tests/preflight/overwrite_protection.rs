@@ -139,7 +139,7 @@ async fn a_target_that_was_completed_without_a_cutover_is_protected() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_older_job_cannot_resync_an_active_target() {
+async fn an_older_job_cannot_change_an_active_target() {
     let lab = TestEnv::new(&[Kind::Mariadb]).await.expect("available");
     let (source, target) = create_databases(&lab, Kind::Mariadb).await;
     let older = |args: &[&str]| {
@@ -158,10 +158,13 @@ async fn an_older_job_cannot_resync_an_active_target() {
     let newer = ["--target-mode=recreate", "--complete"];
     lab.follow(&source, &target, &newer).ok().await;
     target.exec(&["INSERT INTO item VALUES (2)"]).await;
+    source.exec(&["TRUNCATE item"]).await;
 
-    let refused = older(&["--resync", "--complete"]).run().await;
-    assert!(refused.stderr.contains("ST3009"), "{refused}");
-    assert_eq!(target.query_bool(HAS_NEW_ROW).await, Ok(true));
+    for options in [&[][..], &["--resync"], &["--reload", "item"]] {
+        let refused = older(options).args(&["--complete"]).run().await;
+        assert!(refused.stderr.contains("ST3009"), "{refused}");
+        assert_eq!(target.query_bool(HAS_NEW_ROW).await, Ok(true));
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

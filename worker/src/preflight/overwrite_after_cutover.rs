@@ -71,33 +71,27 @@ pub(crate) async fn check(
         )
     };
     let names: Vec<_> = tables.iter().map(names).collect();
-    Box::pin(find_cutover(source, target, spec, None, &names))
+    Box::pin(find_cutover(source, target, spec, &names))
         .await
         .unwrap_or_else(|error| Some(super::check_from_error(NAME, CheckScope::Target, &error)))
 }
 
-/// Looks in both databases for a cutover that involved `tables`, except one of the job `own`.
+/// Looks in both databases for a cutover that involved `tables`.
 pub(crate) async fn find_cutover(
     source: &dyn Connector,
     target: &dyn Connector,
     spec: &JobSpec,
-    own: Option<&JobUid>,
     tables: &[(TableRef, TableRef)],
 ) -> Result<Option<Check>> {
     if spec.overwrite_active_target || spec.target.is_archive() {
         return Ok(None);
     }
-    let mut at_target = target.guardable()?.covering_gates(Role::Target).await?;
-    let mut at_source = if spec.source.is_archive() {
+    let at_target = target.guardable()?.covering_gates(Role::Target).await?;
+    let at_source = if spec.source.is_archive() {
         WriteBlockListing::Known(Vec::new())
     } else {
         source.guardable()?.covering_gates(Role::Source).await?
     };
-    for listing in [&mut at_source, &mut at_target] {
-        if let WriteBlockListing::Known(blocks) = listing {
-            blocks.retain(|block| own.is_none_or(|job| job.0 != block.job));
-        }
-    }
     let has_none = |gates: &WriteBlockListing| matches!(gates, WriteBlockListing::Known(gates) if gates.is_empty());
     if has_none(&at_source) && has_none(&at_target) {
         return Ok(None);
@@ -108,6 +102,28 @@ pub(crate) async fn find_cutover(
         at_target,
         &find_tables_at_risk(target, tables).await?,
     ))
+}
+
+/// Looks on the target for a cutover that involved `tables`, by a job that began after `own`. The
+/// preflight checks of `own` have seen the earlier ones.
+pub(crate) async fn find_later_cutover(
+    target: &dyn Connector,
+    spec: &JobSpec,
+    own: &JobUid,
+    tables: &[(TableRef, TableRef)],
+) -> Result<Option<Check>> {
+    let listing = target.guardable()?.covering_gates(Role::Target).await?;
+    let WriteBlockListing::Known(mut blocks) = listing else {
+        return Ok(None);
+    };
+    // A job's UID starts with the time of its submission.
+    blocks.retain(|block| block.job > own.0);
+    if blocks.is_empty() {
+        return Ok(None);
+    }
+    let at_risk = find_tables_at_risk(target, tables).await?;
+    let [at_source, at_target] = [Vec::new(), blocks].map(WriteBlockListing::Known);
+    Ok(evaluate(spec, at_source, at_target, &at_risk))
 }
 
 fn evaluate(

@@ -230,6 +230,9 @@ async fn run_task(ctx: &TaskContext, kind: TaskKind) -> UnitExit {
         if matches!(kind, TaskKind::Follow { .. } | TaskKind::Resync(_)) {
             inactive_side::require_write_block(ctx).boxed().await?;
         }
+        if starts_replacing_rows(&kind) {
+            inspect::lineage::check_not_superseded(ctx).boxed().await?;
+        }
         let result = dispatch(ctx, kind).await?;
         fault_injection::point(Fault::WorkerAfterTask).await?;
         Ok(result)
@@ -410,4 +413,12 @@ fn runs_after_cdc(kind: &TaskKind) -> bool {
             | TaskKind::Catalogue { .. }
             | TaskKind::Resync(_)
     )
+}
+
+/// Returns whether the task begins to change rows that the target already has: by CDC, a sync or a reload.
+fn starts_replacing_rows(kind: &TaskKind) -> bool {
+    match kind {
+        TaskKind::Resync(_) => kind.resync_part().is_none(),
+        kind => matches!(kind, TaskKind::Follow { .. } | TaskKind::Join(_)),
+    }
 }

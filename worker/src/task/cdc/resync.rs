@@ -53,7 +53,6 @@ pub(crate) async fn run(ctx: &TaskContext, task: ResyncTask) -> Result<TaskResul
             if let Some(origin) = &current.source_origin {
                 Box::pin(lineage::check_source(ctx, origin)).await?;
             }
-            Box::pin(lineage::check_resync_target(ctx)).await?;
             let started = Box::pin(start(ctx, &apart)).await?;
             Ok(TaskResult::Recovered(Box::new(started)))
         }

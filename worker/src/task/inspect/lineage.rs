@@ -4,7 +4,7 @@
 use common::base::error_code::{Code, Failure};
 use common::cdc::lineage::SourceOrigin;
 use common::plan::naming;
-use common::schema::{TableRef, TableSchema};
+use common::schema::TableSchema;
 use common::spec::job::{JobPurpose, RewritePreview};
 use connector_base::{Error, Result};
 
@@ -58,29 +58,26 @@ pub(crate) async fn check_new_job(ctx: &TaskContext, tables: &[TableSchema]) -> 
         )
     };
     let names = Vec::from_iter(tables.iter().map(names));
-    refuse_active_target(ctx, &names).await
-}
-
-/// Fails if another job has made the target active, which may have happened since this job began.
-pub(crate) async fn check_resync_target(ctx: &TaskContext) -> Result<()> {
-    let spec = &ctx.job.spec;
-    // A shared table has rows of several jobs, and so has the write block of a server group.
-    if !spec.loads_live_database() || spec.shares_tables() || spec.moves_server() {
-        return Ok(());
-    }
-    let tables = ctx.plan()?.tables.iter();
-    let names = tables.map(|table| (table.source.place(), table.target.place()));
-    refuse_active_target(ctx, &Vec::from_iter(names)).await
-}
-
-async fn refuse_active_target(ctx: &TaskContext, names: &[(TableRef, TableRef)]) -> Result<()> {
-    let (source, target, job) = (ctx.source()?, ctx.target()?, &ctx.job);
-    let found =
-        overwrite_after_cutover::find_cutover(&*source, &*target, &job.spec, Some(&job.uid), names)
-            .await?;
+    let found = overwrite_after_cutover::find_cutover(&*source, &*target, spec, &names).await?;
     // Table-level privileges must suffice for a repair, although they hide write blocks.
     let refusal = preflight::blocking_error(found.as_slice());
     refusal
         .filter(|error| error.failure.code == Code::TargetActive)
         .map_or(Ok(()), Err)
+}
+
+/// Fails if a later job has made the target active, so that this job's changes are outdated.
+pub(crate) async fn check_not_superseded(ctx: &TaskContext) -> Result<()> {
+    let spec = &ctx.job.spec;
+    // A shared table has rows of several jobs, and so has the write block of a server group.
+    let is_exclusive = spec.loads_live_database() && !spec.shares_tables() && !spec.moves_server();
+    if !is_exclusive || spec.overwrite_active_target {
+        return Ok(());
+    }
+    let (target, plan) = (ctx.target()?, ctx.whole_plan().await?);
+    let tables = plan.tables.iter();
+    let names = Vec::from_iter(tables.map(|table| (table.source.place(), table.target.place())));
+    let found =
+        overwrite_after_cutover::find_later_cutover(&*target, spec, &ctx.job.uid, &names).await?;
+    preflight::blocking_error(found.as_slice()).map_or(Ok(()), Err)
 }

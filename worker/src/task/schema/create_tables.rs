@@ -123,8 +123,7 @@ async fn check_before_destroying(ctx: &TaskContext) -> Result<()> {
             .timed(WaitOn::Source, source.verify_checksums(spec))
             .await?;
     }
-    let cutover =
-        overwrite_after_cutover::find_cutover(&*source, &*target, spec, None, &names).await?;
+    let cutover = overwrite_after_cutover::find_cutover(&*source, &*target, spec, &names).await?;
     let scope = row_ownership::check_overwrite(&*target, spec, ctx.plan()?).await?;
     preflight::blocking_error(cutover.or(scope).as_slice()).map_or(Ok(()), Err)
 }
