@@ -2,7 +2,8 @@
 //! indexes up to date when a change is merged.
 //!
 //! A collection that grows with the number of tables or work units must be `nested`, because each
-//! change would otherwise log all of it.
+//! change would otherwise log all of it. A nested struct that is omitted while it has its default value
+//! needs `#[serde(default)]`, because a change may then set only some of its fields in a document.
 
 use std::sync::Arc;
 

@@ -27,6 +27,7 @@ pub(super) enum SnapshotStep {
 
 /// The state of a job's source snapshot and of the workers that hold it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
 pub(crate) struct SnapshotState {
     pub(super) step: SnapshotStep,
     pub(super) taken_at: Millis,
