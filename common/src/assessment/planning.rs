@@ -122,6 +122,7 @@ impl TrialPlanner<'_> {
         let rule = spec.rule_of(self.table).map(|rule| TableRule {
             columns: rule.of(&column.name).into_iter().cloned().collect(),
             filter: None,
+            derived_filter: None,
             computed: Vec::new(),
             ..rule.clone()
         });

@@ -47,6 +47,8 @@ pub enum StepKind {
     ExcludeTable,
     /// Gives a function on the target the schemas in which to look up unqualified names.
     SetSearchPath,
+    /// Repeats a resync or repair without one of its safeguards.
+    Override,
     /// Applies to every kind of job.
     #[default]
     General,

@@ -395,6 +395,7 @@ pub fn build_plan_among(
     let inventory = std::mem::take(&mut catalog.findings.inventory);
     let mut notes = Notes::default();
     notes.append(&mut catalog.notes);
+    notes.extend(catalog.findings.hazards.iter().cloned());
     table_schema::reject_mask_leaks(&catalog, spec)?;
     let heaps = HeapLayouts::from_catalog(&catalog);
     let generated = generated_columns::GeneratedColumns::find(&catalog);

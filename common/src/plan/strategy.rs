@@ -24,6 +24,9 @@ pub struct PlanStrategy {
     /// For the primary of a server group, the selected databases that the target had at planning.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unrelated_databases: Vec<String>,
+    /// The notes that must be shown when the job starts.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub hazards: Vec<String>,
     /// Maximum number of hash slices in which a table is compared.
     pub comparison_slices: u32,
     /// Whether an early read-back uses the target's page ranges even if key ranges apply.
@@ -100,6 +103,7 @@ impl PlanStrategy {
             cutover_keys: findings.cutover_keys,
             claimed_tables: findings.claimed_tables.clone(),
             unrelated_databases: findings.unrelated_databases.clone(),
+            hazards: findings.hazards.clone(),
             // Only a server discards its change log.
             retains_log: catalog.servers.is_some() && !source.engine.facts().is_file,
             snapshot_sessions_max: Some(source.writers_max / 2).filter(|sessions| *sessions > 0),

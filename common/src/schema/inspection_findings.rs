@@ -17,6 +17,8 @@ pub struct InspectionFindings {
     /// The full names of the source tables whose filter matches no target row.
     pub claimed_tables: BTreeSet<String>,
     pub unrelated_databases: Vec<String>,
+    /// Warnings about harm to data or applications, for users who never run `sterna check`.
+    pub hazards: Vec<String>,
 }
 
 /// The tables whose foreign keys a CDC job creates only at cutover or completion.

@@ -25,6 +25,9 @@ pub struct TableRule {
     /// A CEL expression over the source columns. Only rows for which it is true are copied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub filter: Option<String>,
+    /// Set if planning has extended or replaced the user's filter.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub derived_filter: Option<DerivedFilter>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub columns: Vec<ColumnRule>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -33,6 +36,16 @@ pub struct TableRule {
     /// derives each table's filter from the member's shard map.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shards: Option<Box<GroupMember>>,
+}
+
+/// The part of a row filter that planning derives from a shard map.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum DerivedFilter {
+    /// The filter's last conjunct selects the rows of the job's shard.
+    Shard,
+    /// The filter selects no rows, because the primary of a merge copies this reference table.
+    ReferenceTable,
 }
 
 impl TableRule {

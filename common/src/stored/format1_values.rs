@@ -34,7 +34,7 @@ const SHARD_RULES: [&str; 3] = [
     "(reference tables of a merge)",
 ];
 
-/// Converts the suspensions, job options and failures at any depth of `document`.
+/// Converts the suspensions, job options, rules, schema differences and failures at any depth of `document`.
 pub(super) fn migrate(document: &mut Document) {
     document.items().into_iter().for_each(migrate);
     // A side of a cast was wrapped in an object if it had a clause or named a class.
@@ -59,6 +59,14 @@ pub(super) fn migrate(document: &mut Document) {
             .into_iter()
             .for_each(name_acceptance);
         document.list("rules").into_iter().for_each(parse_shard_map);
+    }
+    if document["table"].is_str() {
+        type_derived_filter(document);
+    }
+    let kind = document["kind"].as_str().unwrap_or_default();
+    if let Some(kind) = kind.strip_prefix("target_only_").map(str::to_owned) {
+        document.set_field("kind", kind.into());
+        document.set_field("is_target_only", true.into());
     }
     if document["what"].is_str() && document["fixes"].is_array() {
         add_remedies(document);
@@ -117,6 +125,17 @@ fn parse_shard_map(rule: &mut Document) {
         rule.set_field("table", "".into());
         rule.set_field("shards", from_json(member.as_str().unwrap_or_default()));
     }
+}
+
+fn type_derived_filter(rule: &mut Document) {
+    let text = rule["filter"].as_str().unwrap_or_default().to_owned();
+    let (filter, kind) = match text.strip_suffix(" // shard key") {
+        Some(filter) => (filter, "shard"),
+        None if text == "false // reference table" => ("false", "reference_table"),
+        None => return,
+    };
+    rule.set_field("filter", filter.into());
+    rule.set_field("derived_filter", kind.into());
 }
 
 /// Classifies the fixes that were stored only as text.

@@ -76,6 +76,8 @@ mod tests {
     use crate::cdc::{Checkpoint, StaleCause, SuspensionKind};
     use crate::spec::group::shards;
     use crate::spec::job::JobSpec;
+    use crate::spec::transform_rules::{DerivedFilter, TableRule};
+    use crate::verify::SchemaDifference;
 
     fn read<T: DeserializeOwned>(old: &serde_json::Value) -> T {
         from_json(old.to_string().as_bytes()).unwrap()
@@ -141,6 +143,31 @@ mod tests {
         shards::configure_member(&mut new, &serde_json::from_value(member).unwrap()).unwrap();
         assert!(spec.is_merged_without_shards());
         assert_eq!(spec.rules, new.rules);
+    }
+
+    #[test]
+    fn old_markers_in_filters_and_differences_become_fields() {
+        for (old, filter, derived) in [
+            ("id < 5 // shard key", "id < 5", Some(DerivedFilter::Shard)),
+            (
+                "false // reference table",
+                "false",
+                Some(DerivedFilter::ReferenceTable),
+            ),
+            ("id < 5 // mine", "id < 5 // mine", None),
+        ] {
+            let rule: TableRule = read(&json!({"table": "t", "filter": old}));
+            assert_eq!(
+                (rule.filter.as_deref(), rule.derived_filter),
+                (Some(filter), derived)
+            );
+        }
+        let difference: SchemaDifference =
+            read(&json!({"object": "t", "kind": "target_only_index", "name": "i", "found": "(a)"}));
+        assert_eq!(
+            (difference.kind.as_str(), difference.is_target_only),
+            ("index", true)
+        );
     }
 
     #[test]

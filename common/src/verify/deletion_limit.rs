@@ -145,8 +145,6 @@ pub fn check_adoption<'a>(
 fn refusal(spec: &JobSpec, what: String) -> Failure {
     let mut failure = Failure::new(Code::TargetActive, what)
         .fix("check that the source is the database that applications write to");
-    failure
-        .fixes
-        .extend(spec.override_advice("to discard these rows", "--allow-mass-delete"));
+    failure.add_remedies(spec.override_advice("to discard these rows", "--allow-mass-delete"));
     failure
 }

@@ -88,6 +88,10 @@ pub struct TableRange {
     /// ranges.
     #[serde(default)]
     pub keys: Vec<String>,
+    /// For a snapshot rewrite, the columns by which the ranges select the target's rows; empty if it
+    /// concerns all of them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub target_key: Vec<String>,
 }
 
 /// The kind of difference between a source row and a target row.
@@ -259,6 +263,9 @@ pub struct SchemaDifference {
     pub expected: Option<String>,
     /// The definition on the target; `None` if the item is missing.
     pub found: Option<String>,
+    /// Whether the source never had the item, rather than dropped it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_target_only: bool,
 }
 
 impl SchemaDifference {

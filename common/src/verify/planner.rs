@@ -86,6 +86,7 @@ pub fn plan_verification(
                 name,
                 expected: Some("a table whose rows can be compared".to_owned()),
                 found: Some(format!("not compared: {why}")),
+                is_target_only: false,
             }),
         }
     }
@@ -256,6 +257,7 @@ fn extra_child_tables(
             name,
             expected: None,
             found: Some(found.to_owned()),
+            is_target_only: false,
         })
     };
     existing.tables.iter().filter_map(surplus).collect()

@@ -19,8 +19,6 @@ use crate::schema::difference::{TableChange, TableDifference};
 use crate::schema::{Catalog, ExistingObjects, SchemaObject, TableSchema};
 use crate::spec::job::JobSpec;
 
-/// Precedes the kind of an object that only the target has ever had.
-const TARGET_ONLY_PREFIX: &str = "target_only_";
 /// Maximum number of objects or rows listed in an error.
 const NAMED_MAX: usize = 5;
 /// The explanation of a reload command that includes dropped tables.
@@ -105,6 +103,7 @@ pub(crate) fn dropped_on_source(kind: &str, object: &str, name: &str) -> SchemaD
         name: name.to_owned(),
         expected: None,
         found: Some(format!("a {kind}")),
+        is_target_only: false,
     }
 }
 
@@ -178,12 +177,9 @@ pub fn mark_target_only(mut diff: SchemaDifference, plan: &Plan) -> SchemaDiffer
         table.indexes.iter().any(|it| it.name == diff.name)
             || table.foreign_keys.iter().any(|it| it.name == diff.name)
     };
-    if diff.expected.is_none()
+    diff.is_target_only = diff.expected.is_none()
         && ["index", "foreign_key"].contains(&diff.kind.as_str())
-        && !plan.strategy.retired_items.values().any(was_planned)
-    {
-        diff.kind.insert_str(0, TARGET_ONLY_PREFIX);
-    }
+        && !plan.strategy.retired_items.values().any(was_planned);
     diff
 }
 
@@ -192,7 +188,7 @@ fn describe_difference(diff: &SchemaDifference) -> String {
     let SchemaDifference {
         object, kind, name, ..
     } = diff;
-    if let Some(kind) = kind.strip_prefix(TARGET_ONLY_PREFIX) {
+    if diff.is_target_only {
         return format!("{kind} {name} of {object} exists only on the target");
     }
     let what = if object == name || name.is_empty() || kind == "table" {
@@ -212,7 +208,7 @@ fn describe_difference(diff: &SchemaDifference) -> String {
 
 /// Builds the report note for a schema change that was not migrated.
 pub fn drift_note(diff: &SchemaDifference) -> String {
-    if diff.kind.starts_with(TARGET_ONLY_PREFIX) {
+    if diff.is_target_only {
         return format!(
             "{}: drop it there, unless you added it",
             describe_difference(diff)
@@ -440,6 +436,7 @@ mod tests {
             name: name.to_owned(),
             expected: Some("a table".to_owned()),
             found: None,
+            is_target_only: false,
         });
         let failure = drift_failure(&lost, &[], &spec, false);
         let urls = "'postgres://u@h/d?schema=s&sslmode=require' sqlite:/x.db";

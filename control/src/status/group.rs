@@ -48,6 +48,7 @@ pub fn group_status(state: &State, name: &str, view: &ClusterView) -> Option<Job
         member.tables.clear();
         member.objects.clear();
         member.notes.clear();
+        member.hazards.clear();
     }
     status.members = members;
     Some(status)
@@ -110,6 +111,7 @@ pub fn merge_statuses(name: &str, members: &[JobStatus]) -> JobStatus {
         stalled: first_message(&parts, |it| &it.stalled, |it| &mut it.reason),
         objects: members.iter().flat_map(|it| it.objects.clone()).collect(),
         notes: merge_messages(&parts, |it| &it.notes, |it| it),
+        hazards: merge_messages(&parts, |it| &it.hazards, |it| it),
         failure: first_failure(&parts, |it| &it.failure),
         exit_code: worst.exit_code,
         ..primary.clone()

@@ -122,6 +122,9 @@ pub struct JobStatus {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub objects: Vec<ObjectStatus>,
     pub notes: Vec<String>,
+    /// The `notes` that warn about harm to data or applications.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub hazards: Vec<String>,
     pub failure: Option<Failure>,
     /// Exit status of `sterna clone` and `sterna wait` for this job.
     pub exit_code: u8,
@@ -498,6 +501,11 @@ pub fn job_status(state: &State, id: JobId, job: &Job, view: Option<&ClusterView
         stalled: view.and_then(|view| stall(state, id, job, view)),
         objects: job.ported_objects().map(PortedObject::status).collect(),
         notes: verification_method_and_notes::job_notes(state, job),
+        hazards: job
+            .plan
+            .iter()
+            .flat_map(|plan| plan.strategy.hazards.clone())
+            .collect(),
         authority: follow.as_ref().and(job.known_active_side()),
         cutover: cutover_status(state, id, job, view).map(Box::new),
         follow,

@@ -108,6 +108,7 @@ fn configure_repair(spec: &mut JobSpec) {
         key: Default::default(),
         ranges: Vec::new(),
         keys: Vec::new(),
+        target_key: Vec::new(),
     };
     spec.target_mode = TargetMode::Append;
     spec.purpose = JobPurpose::Repair(RepairOptions {

@@ -528,6 +528,7 @@ const EXTRA_SOURCE_TABLE: ResultOverride<'static> = &|_, task| {
         name: "newer".to_owned(),
         expected: Some("a table".to_owned()),
         found: None,
+        is_target_only: false,
     }];
     let found = TaskResult::Surveyed(SchemaCheckResult {
         changed,
@@ -615,6 +616,7 @@ fn a_failed_job_never_widens_a_partial_repair() {
             key: Default::default(),
             ranges: Vec::new(),
             keys: Vec::new(),
+            target_key: Vec::new(),
         });
         let command = Command::SyncTables { job: JOB, request };
         cluster.model.state.apply_entry(Entry {

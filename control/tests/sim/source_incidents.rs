@@ -160,6 +160,7 @@ impl Simulation {
             key: common::schema::RangeKey::values(vec!["id".to_owned()]),
             ranges: vec![keys.clone()],
             keys: Vec::new(),
+            target_key: Vec::new(),
         };
         let request = SyncRequest::new(vec![range], Vec::new(), Default::default());
         let broken = self.append(vec![Command::SyncTables { job, request }]);

@@ -310,6 +310,7 @@ impl Dashboard {
             key: Default::default(),
             ranges: Vec::new(),
             keys: Vec::new(),
+            target_key: Vec::new(),
         };
         let sync = SyncRequest::new(vec![whole], Vec::new(), Default::default());
         let (job, options) = (job.to_owned(), proto::to_json(&sync));

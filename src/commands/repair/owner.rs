@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use common::base::error_code::{Code, Failure};
+use common::base::remedy::{RunMode, StepKind};
 use common::protocol::table_sync::{SyncOutcome, SyncRequest};
 use common::spec::job::JobSpec;
 use common::verify::RepairOptions;
@@ -245,12 +246,11 @@ fn advise_repair_options(mut failure: Failure, repair: &JobSpec) -> Failure {
         }
         _ => return failure,
     };
-    let count = failure.fixes.len();
-    failure.fixes.retain(|fix| !fix.ends_with(flag));
-    if failure.fixes.len() < count {
-        failure
-            .fixes
-            .extend(repair.override_advice("to discard these rows", flag));
+    let mut remedies = failure.remedies();
+    let overrides = remedies.extract_if(.., |remedy| remedy.kind() == StepKind::Override);
+    if overrides.count() > 0 {
+        remedies.extend(repair.override_advice("to discard these rows", flag));
+        failure.set_remedies(remedies, RunMode::Cluster);
     }
     failure
 }

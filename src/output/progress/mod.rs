@@ -13,7 +13,6 @@ use control::state::Phase;
 use control::status::progress::{RateMeter, format_eta, is_copied, mean_row_bytes, total_progress};
 use control::status::{FollowStage, JobStatus, StepProgress};
 use tokio::time::Instant;
-use worker::preflight::hazard_notes::is_hazard;
 
 use self::bars::ProgressBars;
 use super::{cdc_status, verify_report};
@@ -144,8 +143,8 @@ impl ProgressDisplay {
             .as_ref()
             .filter(|it| matches!(it.stage, FollowStage::Secured | FollowStage::Standing));
         let spool = waiting.and_then(|it| Some(format!("warning: {}", it.warning.as_ref()?)));
-        let notes = &mut status.notes;
-        for note in notes.iter().filter(|note| is_hazard(note)).chain(&spool) {
+        let hazards = std::mem::take(&mut status.hazards);
+        for note in hazards.iter().chain(&spool) {
             if self.printed_hazards.insert(note.clone()) {
                 match self.format {
                     ProgressFormat::None => output::print_note(self.is_quiet, note),
@@ -153,7 +152,7 @@ impl ProgressDisplay {
                 }
             }
         }
-        notes.retain(|note| !is_hazard(note));
+        status.notes.retain(|note| !hazards.contains(note));
     }
 
     /// Removes the progress bars from the terminal.

@@ -317,6 +317,7 @@ mod tests {
                 key: common::schema::RangeKey::values(vec!["id".into()]),
                 ranges: Vec::new(),
                 keys: Vec::new(),
+                target_key: Vec::new(),
             },
             counts,
             listed,
@@ -424,6 +425,7 @@ mod tests {
             name: "orders_by_day".into(),
             expected: Some("(placed)".into()),
             found: None,
+            is_target_only: false,
         }];
         status(verify)
     }

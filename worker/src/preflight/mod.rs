@@ -13,7 +13,7 @@ pub(crate) mod ddl_dry_run;
 pub(crate) mod direction;
 mod generated_columns;
 pub mod group;
-pub mod hazard_notes;
+pub(crate) mod hazard_notes;
 mod index_and_key_name_conflicts;
 mod locale;
 pub(crate) mod lock_waits;

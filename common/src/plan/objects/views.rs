@@ -54,12 +54,17 @@ impl ViewComparison {
             let reads_none = !table.target.columns.iter().any(is_read);
             let (source, target) =
                 corresponding_columns(table, |column| reads_none || is_read(column));
+            // Text in a source encoding stays undecoded, and its difference explains why a view that
+            // computes with it differs too.
+            let conversions = Vec::from_iter(source.columns.iter().map(|column| {
+                conversion(table, &column.name).filter(|verdict| verdict.encoding.is_none())
+            }));
             ComparedRelation::new(
                 vec![ColumnComparison::Exact; source.columns.len()],
                 source,
                 target,
             )
-            .with_conversions(plan.source.engine, false)
+            .with_conversions(plan.source.engine, conversions)
         };
         self.tables.iter().map(input).collect()
     }
@@ -95,16 +100,16 @@ impl ComparedRelation {
         ComparedRelation { plan, columns }
     }
 
-    /// Converts the source's values as the copy does. Without `decodes`, text in a source encoding
-    /// differs, which explains why a view that computes with it does too.
-    fn with_conversions(mut self, from: Engine, decodes: bool) -> ComparedRelation {
-        let verdict = |column: &Column| {
-            let known = serde_json::from_str::<ColumnVerdict>(&column.comment).ok();
-            known
-                .filter(|it| decodes || it.encoding.is_none())
-                .unwrap_or_else(|| ColumnVerdict::exact(&column.name))
-        };
-        let verdicts = Vec::from_iter(self.plan.source.columns.iter().map(verdict));
+    /// Converts the source's values as the copy does. `conversions` correspond to the columns.
+    fn with_conversions(
+        mut self,
+        from: Engine,
+        conversions: Vec<Option<ColumnVerdict>>,
+    ) -> ComparedRelation {
+        let columns = self.plan.source.columns.iter().zip(conversions);
+        let verdicts = Vec::from_iter(columns.map(|(column, conversion)| {
+            conversion.unwrap_or_else(|| ColumnVerdict::exact(&column.name))
+        }));
         if verdicts.iter().any(ColumnVerdict::is_converted) {
             self.plan.columns = verdicts;
             self.plan.apply_conversions(from);
@@ -113,8 +118,16 @@ impl ComparedRelation {
     }
 }
 
-/// Returns a table on both sides with only the source columns whose target column is wanted. The
-/// comment of a converted source column is its serialized verdict.
+/// Returns the verdict of a source column whose values the copy converts.
+fn conversion(table: &TablePlan, column: &str) -> Option<ColumnVerdict> {
+    let target = table.target_column(column)?;
+    let mut verdicts = table.columns.iter();
+    verdicts
+        .find(|verdict| verdict.column == target.name && verdict.is_converted())
+        .cloned()
+}
+
+/// Returns a table on both sides with only the source columns whose target column is wanted.
 fn corresponding_columns(
     table: &TablePlan,
     is_wanted: impl Fn(&Column) -> bool,
@@ -123,21 +136,7 @@ fn corresponding_columns(
         let target = table
             .target_column(&source.name)
             .filter(|target| is_wanted(target))?;
-        // The translator keeps the comment of a column that a view selects unchanged.
-        let verdict = table
-            .columns
-            .iter()
-            .find(|it| it.column == target.name && it.is_converted());
-        let comment = verdict
-            .and_then(|it| serde_json::to_string(it).ok())
-            .unwrap_or_default();
-        Some((
-            Column {
-                comment,
-                ..source.clone()
-            },
-            target.clone(),
-        ))
+        Some((source.clone(), target.clone()))
     });
     let (mut source, mut target) = (table.source.clone(), table.target.clone());
     (source.columns, target.columns) = pairs.unzip();
@@ -346,6 +345,10 @@ impl KnownRelations {
             tables.extend(&inner.tables);
             identifiers.extend(inner.identifiers.iter().cloned());
         }
+        let conversions = Vec::from_iter(view.origins().map(|origin| {
+            let (table, column) = origin?;
+            conversion(&plan.tables[*self.tables.get(table)?], column)
+        }));
         let relation = |TableRef { schema, name }, columns| TableSchema {
             schema,
             name,
@@ -360,7 +363,7 @@ impl KnownRelations {
             needs,
             comparison: Some(ViewComparison {
                 view: ComparedRelation::new(view.comparisons, at_source, at_target)
-                    .with_conversions(plan.source.engine, true),
+                    .with_conversions(plan.source.engine, conversions),
                 is_volatile: view.volatile,
                 caveats: view.caveats,
                 tables,

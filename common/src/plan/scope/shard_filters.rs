@@ -17,12 +17,10 @@ use crate::plan::{Plan, TablePlan};
 use crate::row::partition_hash::HashedType;
 use crate::schema::table_hierarchy::TableHierarchy;
 use crate::schema::{CanonicalType, Column, Engine, TableSchema};
-use crate::spec::group::merge::NO_ROWS;
 use crate::spec::group::{GroupMember, ShardMap, ShardMethod, ShardValue};
 use crate::spec::job::JobSpec;
+use crate::spec::transform_rules::{DerivedFilter, TableRule};
 
-/// Ends a derived filter, so that planning a table again recognizes it.
-pub(super) const MARKER: &str = " // shard key";
 const PROBLEMS_SHOWN_MAX: usize = 10;
 
 /// The compiled table patterns of a map.
@@ -175,20 +173,21 @@ impl ShardMap {
     }
 }
 
-/// Combines a table's `own` filter, which may be an earlier result, with that of its shard.
+/// Combines the filter of a table's `rule`, which may be an earlier result, with that of its shard.
 fn combine(
     table: &TableSchema,
-    own: Option<&str>,
-    shard: Option<String>,
+    rule: Option<&TableRule>,
+    shard: Option<&str>,
 ) -> Result<Option<String>, String> {
-    match (own, shard.map(|filter| filter + MARKER)) {
-        (Some(own), shard) if own.ends_with(MARKER) => shard
-            .and_then(|shard| extends_condition(own, &shard, table))
+    let is_combined = rule.and_then(|rule| rule.derived_filter) == Some(DerivedFilter::Shard);
+    match (rule.and_then(|rule| rule.filter.as_deref()), shard) {
+        (Some(own), shard) if is_combined => shard
+            .and_then(|shard| extends_condition(own, shard, table))
             .map(|_| Some(own.to_owned()))
             .ok_or_else(|| "was copied with another shard key or key type".to_owned()),
         (Some(own), Some(shard)) if own.contains("//") => Ok(Some(format!("({own}\n) && {shard}"))),
         (Some(own), Some(shard)) => Ok(Some(format!("({own}) && {shard}"))),
-        (own, shard) => Ok(shard.or(own.map(str::to_owned))),
+        (own, shard) => Ok(shard.or(own).map(str::to_owned)),
     }
 }
 
@@ -213,16 +212,16 @@ pub(in crate::plan) fn add_shard_filters(
     let (patterns, mut problems) = (KeyPatterns::new(map), BTreeSet::new());
     for (table, root) in sources.iter().zip(root_names(engine, &tables)) {
         let filter = patterns.key(table, &root).and_then(|key| {
-            let own = spec.rule_of(table).and_then(|rule| rule.filter.as_deref());
-            combine(
-                table,
-                own,
-                key.map(|key| map.row_filter(shard, key)).transpose()?,
-            )
+            let condition = key.map(|key| map.row_filter(shard, key)).transpose()?;
+            let filter = combine(table, spec.rule_of(table), condition.as_deref())?;
+            Ok(filter.filter(|_| key.is_some()))
         });
         match filter {
             Ok(None) => {}
-            Ok(filter) => spec.rule_mut(&table.full_name()).filter = filter,
+            Ok(filter) => {
+                let rule = spec.rule_mut(&table.full_name());
+                (rule.filter, rule.derived_filter) = (filter, Some(DerivedFilter::Shard));
+            }
             Err(problem) => problems.extend([format!("table {root} {problem}")]),
         }
     }
@@ -241,7 +240,9 @@ fn skip_foreign_reference_rows(spec: &mut JobSpec, engine: Engine, sources: &[&T
     let patterns = PatternSet::stored(&patterns);
     for (table, root) in sources.iter().zip(root_names(engine, sources)) {
         if patterns.is_match(&root) {
-            spec.rule_mut(&table.full_name()).filter = Some(NO_ROWS.to_owned());
+            let rule = spec.rule_mut(&table.full_name());
+            rule.filter = Some("false".to_owned());
+            rule.derived_filter = Some(DerivedFilter::ReferenceTable);
         }
     }
 }
@@ -270,8 +271,8 @@ impl JobSpec {
                 .ok()??;
             map.row_filter(member.index, key).ok()
         });
-        let own = self.rule_of(table).and_then(|rule| rule.filter.as_deref());
-        combine(table, own, shard).unwrap_or_else(|_| own.map(str::to_owned))
+        let rule = self.rule_of(table);
+        combine(table, rule, shard.as_deref()).unwrap_or_else(|_| rule?.filter.clone())
     }
 
     /// Returns [`JobSpec::expected_filter`] as a predicate, if it has an exact SQL form.
@@ -282,11 +283,17 @@ impl JobSpec {
 }
 
 impl TablePlan {
+    fn has_derived_filter(&self, kind: DerivedFilter) -> bool {
+        self.rule.as_ref().and_then(|rule| rule.derived_filter) == Some(kind)
+    }
+
     /// Inverts `combine`. Returns the shard's condition, and whether the user has added a filter.
     /// Unlike [`Plan::shard_keys`], this needs no other table, even for a table partition.
     pub(crate) fn shard_condition(&self, member: &GroupMember) -> Option<(String, bool)> {
-        let filter = self.rule.as_ref()?.filter.as_ref()?.strip_suffix(MARKER)?;
-        let map = member.shard_map()?;
+        let filter = self.rule.as_ref()?.filter.as_ref()?;
+        let map = member
+            .shard_map()
+            .filter(|_| self.has_derived_filter(DerivedFilter::Shard))?;
         let found = map.key.iter().chain(map.keys.values()).find_map(|key| {
             let condition = map
                 .row_filter(member.index, self.source.column(key)?)
@@ -302,11 +309,7 @@ impl TablePlan {
     pub fn hides_data_from_group(&self, group: Option<&GroupMember>) -> bool {
         let has_own_filter = match group.and_then(|member| self.shard_condition(member)) {
             Some((_, has_own)) => has_own,
-            None => self
-                .rule
-                .iter()
-                .flat_map(|it| &it.filter)
-                .any(|it| it != NO_ROWS),
+            None => self.has_filter() && !self.has_derived_filter(DerivedFilter::ReferenceTable),
         };
         has_own_filter || self.hides_values()
     }
@@ -326,16 +329,14 @@ impl Plan {
 
     /// Returns whether `table` is a reference table whose rows the primary of the merge provides.
     pub fn skips_reference_rows(&self, table: &TablePlan) -> bool {
-        let filter = table.rule.as_ref().and_then(|rule| rule.filter.as_deref());
-        filter == Some(NO_ROWS)
+        table.has_derived_filter(DerivedFilter::ReferenceTable)
     }
 
     /// Returns the number of shards among which a split divides the source's rows of `table`, or 1.
     pub fn shards_of(&self, spec: &JobSpec, table: &TablePlan) -> u64 {
-        let filter = table.rule.as_ref().and_then(|rule| rule.filter.as_deref());
         let is_split = spec.fills_shard()
             && spec.reverse.is_none()
-            && filter.is_some_and(|it| it.ends_with(MARKER));
+            && table.has_derived_filter(DerivedFilter::Shard);
         let group = self.strategy.group.as_ref().filter(|_| is_split);
         group.map_or(1, |it| it.members.len().max(1) as u64)
     }

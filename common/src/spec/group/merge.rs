@@ -7,9 +7,6 @@ use super::{GroupKind, GroupMember};
 use crate::base::error_code::{Code, Failure};
 use crate::spec::job::{DriftMode, JobSpec, TargetMode};
 
-/// The row filter of a reference table in the other members.
-pub(crate) const NO_ROWS: &str = "false // reference table";
-
 /// Makes a job the member of a merge.
 pub(crate) fn configure_member(spec: &mut JobSpec) -> Result<(), Failure> {
     if spec.overwrites_target() {

@@ -1,4 +1,4 @@
-//! The settings `time_zone` and `case_insensitive`, which a job stores as casts.
+//! The settings `time_zone` and `case_insensitive`, which are shorthands for casts of a class of types.
 
 use super::JobSpec;
 use crate::row::conversion::Zone;

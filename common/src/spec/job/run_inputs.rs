@@ -9,6 +9,7 @@ use std::ops::Not;
 use serde::{Deserialize, Serialize};
 
 use super::{Endpoint, JobSpec};
+use crate::base::remedy::{Remedy, StepKind};
 use crate::cdc::lineage::SourceOrigin;
 use crate::engine::server_url::{ServerUrl, names_same_database, shares_host};
 
@@ -119,19 +120,22 @@ impl JobSpec {
     }
 
     /// Returns the advice to repeat this job's resync or repair with `flag` in order to reach `goal`.
-    pub fn override_advice(&self, goal: &str, flag: &str) -> Vec<String> {
+    pub fn override_advice(&self, goal: &str, flag: &str) -> Vec<Remedy> {
+        let advice = |step: String| Remedy::new(StepKind::Override, step);
         if !self.purpose.is_migration() {
-            return vec![format!("{goal}, add {flag}")];
+            return vec![advice(format!("{goal}, add {flag}"))];
         }
         let parent = self.name.split_once('/').filter(|_| self.reload.is_some());
         let name = parent.map_or(self.name.as_str(), |(name, _)| name);
         let request = format!("sterna resync -j {name} {flag}");
         if self.reverse.is_some() {
-            return vec![format!("{goal}: {request}")];
+            return vec![advice(format!("{goal}: {request}"))];
         }
         vec![
-            format!("{goal}, run `sterna clone` again with --resync {flag}"),
-            format!("or, on a cluster: {request}"),
+            advice(format!(
+                "{goal}, run `sterna clone` again with --resync {flag}"
+            )),
+            advice(format!("or, on a cluster: {request}")),
         ]
     }
 }

@@ -128,6 +128,7 @@ impl Context<'_> {
     ) -> Result<Value> {
         let (from, to) = (self.from.engine.sql_dialect(), self.to.engine.sql_dialect());
         let mut pair = ColumnPair {
+            table: tables.0.place(),
             source: source.clone(),
             target: target.clone(),
             storage: from.storage(source),
@@ -340,7 +341,6 @@ impl Context<'_> {
             *value = self.round_quotient(value)?;
             let like = |column: &Column| Column {
                 charset: column.charset.clone(),
-                comment: column.comment.clone(),
                 stored_as: column.stored_as,
                 collation: column.collation.clone(),
                 ..Column::new(name, &column.native_type, column.canonical.clone())

@@ -131,6 +131,14 @@ pub struct TranslatedView {
     outputs: Vec<Output>,
 }
 
+impl TranslatedView {
+    /// Returns for each column the source's table and column that the view selects unchanged, if any.
+    pub(crate) fn origins(&self) -> impl Iterator<Item = Option<(&TableRef, &str)>> {
+        let pairs = self.outputs.iter().map(|output| output.value.pair());
+        pairs.map(|pair| pair.map(|pair| (&pair.table, pair.source.name.as_str())))
+    }
+}
+
 #[derive(Clone, Copy, Debug)]
 pub struct Translator<'a> {
     from: Server<'a>,

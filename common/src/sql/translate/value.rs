@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::ColumnComparison;
 use crate::engine::sql_dialect::{CaseRules, Collation, Operation, Storage, Zone};
+use crate::schema::TableRef;
 use crate::schema::{CanonicalType, Column};
 
 /// The type of an expression on the source. The target's SQL has the corresponding type.
@@ -139,6 +140,8 @@ pub(super) enum Fidelity {
 /// The table column that a value reads.
 #[derive(Debug)]
 pub(super) struct ColumnPair {
+    /// The source table that stores the column.
+    pub table: TableRef,
     pub source: Column,
     pub target: Column,
     pub storage: Storage,

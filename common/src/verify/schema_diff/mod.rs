@@ -212,6 +212,7 @@ fn hierarchy_differences(
             name: table.source.full_name(),
             expected: Some(describe(expected)),
             found: Some(describe(found)),
+            is_target_only: false,
         })
     };
     tables.iter().filter_map(misplaced).collect()
@@ -264,6 +265,7 @@ fn object_differences(
             name: object.name.clone(),
             expected: Some(expected),
             found: existing,
+            is_target_only: false,
         });
     }
     found
@@ -301,6 +303,7 @@ impl TableDiffContext<'_> {
             name: name.to_owned(),
             expected,
             found,
+            is_target_only: false,
         }
     }
 }

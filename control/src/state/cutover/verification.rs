@@ -416,6 +416,7 @@ mod tests {
                 name: "i".to_owned(),
                 expected: None,
                 found: Some(definition.to_owned()),
+                is_target_only: false,
             };
             assert_eq!(is_target_addition(&difference), is_accepted, "{definition}");
         }

@@ -25,8 +25,7 @@ impl Job {
         let added = self
             .live_tasks()
             .any(|task| matches!(task.kind.first_member(), TaskKind::CountRows(_)));
-        // Versions that recorded no servers had no such task, and their logs name tasks by number.
-        if added || self.servers.is_none() {
+        if added {
             return false;
         }
         let mut counts = match &self.spec.purpose {

@@ -162,6 +162,7 @@ impl Job {
             key: spec.key,
             ranges: spec.ranges,
             keys: Vec::new(),
+            target_key: Vec::new(),
         })
     }
 

@@ -23,9 +23,7 @@ pub(crate) async fn check_source(ctx: &TaskContext, origin: &SourceOrigin) -> Re
     );
     let mut failure = Failure::new(Code::SourceOther, what)
         .fix("make the address lead to the server that has the current data");
-    failure
-        .fixes
-        .extend(spec.override_advice("if this is that server", "--trust-source"));
+    failure.add_remedies(spec.override_advice("if this is that server", "--trust-source"));
     Err(Error::refused(failure))
 }
 

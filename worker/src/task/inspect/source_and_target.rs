@@ -64,7 +64,7 @@ pub(crate) async fn run(ctx: &TaskContext, slots: u32) -> Result<TaskResult> {
     let mut catalog =
         Box::pin(inspect_and_check(ctx, (source, target), slots, &mut checks)).await?;
     preflight::catalog_visibility::record(&checks, &mut catalog);
-    catalog.notes.extend(group_hazards);
+    catalog.findings.hazards.extend(group_hazards);
     catalog.notes.extend(preflight::warning_notes(&checks));
     Box::pin(group::record_unrelated_databases(ctx, &mut catalog)).await?;
     upload(ctx, catalog).await
@@ -126,14 +126,14 @@ async fn inspect_and_check(
         backup_base::retain_unchanged(&mut seen.tables, base, spec, seen.at_source.facts.engine);
     }
     let checking = Box::pin(seen.require_checks(&*source, &*target, spec));
-    let ((checks, notes), sampled) = try_join_prioritized(
+    let ((checks, hazards), sampled) = try_join_prioritized(
         checking,
         Box::pin(seen.sample_source(&*source, spec, slots)),
     )
     .await?;
-    seen.notes.extend(notes);
     passed.extend(checks);
     let mut catalog = seen.into_catalog(sampled);
+    catalog.findings.hazards = hazards;
     if let Some(base) = base {
         backup_base::restore_changed(&mut catalog, base);
     }
@@ -144,7 +144,10 @@ async fn inspect_and_check(
         Box::pin(checking).await
     };
     preflight::blocking_error(&checks).map_or(Ok(()), Err)?;
-    catalog.notes.extend(hazard_notes::from_checks(&checks));
+    catalog
+        .findings
+        .hazards
+        .extend(hazard_notes::from_checks(&checks));
     passed.extend(checks);
     if let Some(backup) = catalog
         .target

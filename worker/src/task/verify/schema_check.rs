@@ -340,6 +340,7 @@ pub(crate) async fn find_lost_checks(
                     name: check.name.clone(),
                     expected: Some(check.expression.clone()),
                     found: None,
+                    is_target_only: false,
                 });
             }
         }

@@ -153,9 +153,7 @@ impl Job {
         }
     }
 
-    /// Returns the source rows of a rewrite task. Its `keys` are the columns by which the ranges
-    /// select the target's rows; if there are none, it concerns all of them. Returns `None` if the table
-    /// was suspended.
+    /// Returns the source rows of a rewrite task. Returns `None` if the table was suspended.
     pub(crate) fn rewritten_range(&self, head: PartitionNo) -> Option<TableRange> {
         let (plan, spec) = (self.plan.as_ref()?, self.partition_spec(head)?);
         let partitions = self
@@ -165,7 +163,8 @@ impl Job {
             table: plan.table(spec.table).source.full_name(),
             key: spec.key,
             ranges: partitions.into_iter().flat_map(|it| it.ranges).collect(),
-            keys: target_key(plan, spec.table).unwrap_or_default(),
+            keys: Vec::new(),
+            target_key: target_key(plan, spec.table).unwrap_or_default(),
         })
     }
 

@@ -140,7 +140,7 @@ async fn merged_tables(
             // The planned filter selects the rows of this member.
             let filter = spec.rule_of(&table.source).and_then(|it| it.filter.clone());
             if let Some(rule) = &mut table.rule {
-                rule.filter = filter;
+                (rule.filter, rule.derived_filter) = (filter, None);
             }
             if !probes.is_empty() {
                 tables.push((table, source.clone(), probes));

@@ -197,9 +197,7 @@ impl RowSaver {
         } else {
             "--no-save-rows"
         };
-        failure
-            .fixes
-            .extend(job.spec.override_advice("to discard the rows", flags));
+        failure.add_remedies(job.spec.override_advice("to discard the rows", flags));
         Error::refused(failure)
     }
 }

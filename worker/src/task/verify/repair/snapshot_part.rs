@@ -22,7 +22,7 @@ use crate::task::verify::range_hashing::{RangeReader, TargetHashing};
 /// CDC and its spool have the lanes before this one.
 const FIRST_LANE: u32 = 2;
 
-/// `spec` is described at `Job::rewritten_range`.
+/// `spec` is `None` if the table was suspended.
 pub(super) async fn run(
     ctx: &TaskContext,
     head: u32,
@@ -46,12 +46,12 @@ async fn rewrite_ranges(
     lane: u32,
     spec: TableRange,
 ) -> Result<TaskResult> {
-    let at_target = if spec.keys.is_empty() {
+    let at_target = if spec.target_key.is_empty() {
         Vec::new()
     } else {
         spec.ranges.clone()
     };
-    let key = RangeKey::values(spec.keys);
+    let key = RangeKey::values(spec.target_key);
     let mut range = RangeReader::new(ctx, ctx.table(no)?, key, at_target, None)?;
     // The snapshot has stored a protected table, and serves it only by whole partitions.
     let current = ctx
