@@ -28,6 +28,9 @@ pub struct LossAcceptance {
 pub enum Accepted {
     OmittedRows,
     OmittedProtection,
+    OmittedIntegrity,
+    ChangedResults,
+    UnknownEffect,
     /// A generated column is exempt from verification.
     GeneratedValues,
     /// [`Loss::NumberRange`], but only in reverse replication.
@@ -41,6 +44,9 @@ impl Accepted {
         Loss::ALL.iter().copied().map(Self::Conversion).chain([
             Self::OmittedRows,
             Self::OmittedProtection,
+            Self::OmittedIntegrity,
+            Self::ChangedResults,
+            Self::UnknownEffect,
             Self::GeneratedValues,
             Self::ReverseRounding,
         ])
@@ -50,10 +56,21 @@ impl Accepted {
         match self {
             Self::OmittedRows => "omitted-rows",
             Self::OmittedProtection => "omitted-protection",
+            Self::OmittedIntegrity => "omitted-integrity",
+            Self::ChangedResults => "changed-results",
+            Self::UnknownEffect => "unknown-effect",
             Self::GeneratedValues => "generated-values",
             Self::ReverseRounding => "reverse-rounding",
             Self::Conversion(loss) => loss.code(),
         }
+    }
+
+    /// Returns whether the code accepts items of the inventory rather than columns.
+    pub fn is_omission(self) -> bool {
+        !matches!(
+            self,
+            Self::GeneratedValues | Self::ReverseRounding | Self::Conversion(_)
+        )
     }
 
     /// Returns the acceptance that an omission with this consequence needs, if any.
@@ -61,7 +78,10 @@ impl Accepted {
         match consequence {
             Consequence::Rows => Some(Self::OmittedRows),
             Consequence::Protection => Some(Self::OmittedProtection),
-            _ => None,
+            Consequence::Integrity => Some(Self::OmittedIntegrity),
+            Consequence::Results => Some(Self::ChangedResults),
+            Consequence::Unknown => Some(Self::UnknownEffect),
+            Consequence::Behavior | Consequence::Performance | Consequence::Metadata => None,
         }
     }
 }
@@ -119,10 +139,7 @@ impl LossAcceptance {
     }
 
     pub fn is_omission(&self) -> bool {
-        matches!(
-            self.loss,
-            Accepted::OmittedRows | Accepted::OmittedProtection
-        )
+        self.loss.is_omission()
     }
 
     pub fn is_conversion(&self) -> bool {

@@ -89,6 +89,8 @@ pub enum Consequence {
     Protection,
     /// A constraint. The migrated rows are complete.
     Integrity,
+    /// Equal values: the target stores or returns others, or acts on another database.
+    Results,
     /// Something that applications use: a view, routine, trigger, default, setting or privilege.
     Behavior,
     /// An index, statistics or a storage option.
@@ -134,6 +136,7 @@ impl Consequence {
             Consequence::Rows => "rows are lost",
             Consequence::Protection => "rows lose their protection",
             Consequence::Integrity => "a constraint is not enforced",
+            Consequence::Results => "stored values or query results change",
             Consequence::Behavior => "applications may behave differently",
             Consequence::Performance => "queries may be slower",
             Consequence::Metadata => "a description is lost",
