@@ -26,9 +26,12 @@ async fn run(args: &[&str]) -> CommandOutput {
     command.args(&["-o", "json"]).run().await
 }
 
-/// Runs a command that must succeed and returns its ST2019 notes.
+/// Runs a command that must succeed, but only once the hidden objects are accepted. Returns its ST2019
+/// notes.
 async fn visibility_notes(args: &[&str]) -> String {
-    let finished = run(args).await;
+    let refused = run(args).await;
+    assert!(refused.code == 8 && refused.to_string().contains("unknown-effect:"), "{refused}");
+    let finished = run(&[args, &["--accept", "unknown-effect:of the source"]].concat()).await;
     finished.expect_ok();
     let notes = finished.json()["notes"].clone();
     let notes = notes

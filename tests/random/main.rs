@@ -342,6 +342,8 @@ fn examples_of_the_extra_features_pass() {
         "mysql9 mysql9 restore json-documents",
         "sqlite mariadb follow truncate json-documents cutover",
         "postgres postgres restore restore-beside",
+        "postgres postgres restore superuser definer-function",
+        "mariadb mariadb copy superuser scheduled-event",
     ];
     // These failovers lose no commit, so replication must accept the new server.
     assert_examples_pass(&outlines, |passed| {

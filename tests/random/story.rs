@@ -125,6 +125,10 @@ pub enum Setup {
     LargeTable,
     /// A constraint, an index and a view compare a `citext` column with its own operators.
     ExtensionOperators,
+    /// A `SECURITY DEFINER` function belongs to an ordinary role, which the target has too.
+    DefinerFunction,
+    /// The source has an enabled event, which must not run in a copy.
+    ScheduledEvent,
     /// Two tables draw their keys from one sequence.
     SharedSequence,
     /// A table has JSON documents with decimal numbers. On SQLite, its column has the type `TEXT`.

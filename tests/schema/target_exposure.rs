@@ -5,7 +5,9 @@ use std::os::unix::fs::PermissionsExt;
 use test_support::data::dataset::sqlite_exec;
 use test_support::processes::sterna_command::{Sterna, TestDir, clone, short_wait};
 use test_support::servers::postgres::PgServer;
-use test_support::test_env::{Kind, TestEnv};
+use test_support::test_env::{Kind, TestEnv, connect_mysql};
+use test_support::servers::mariadb::MariadbServer;
+use mysql_async::prelude::Queryable;
 use test_support::wait::until;
 
 use super::grants::MANAGED_ADMIN;
@@ -308,6 +310,107 @@ async fn objects_of_extensions_have_the_access_of_the_source() {
     server.sql("shop", "REVOKE SELECT ON logins FROM anon");
     assert_eq!(access(&server, "copy"), access(&server, "shop"));
     server.sql("copy", "SET ROLE pg_monitor; TABLE pg_buffercache LIMIT 1");
+}
+
+/// Rows that `ann` may not read, and two ways to reach them that row-level security closes.
+const GUARDED: &str = "CREATE ROLE ann; CREATE ROLE api; CREATE TABLE note (id int PRIMARY KEY, author name); \
+    INSERT INTO note VALUES (1, 'api'), (2, 'bob'); ALTER TABLE note ENABLE ROW LEVEL SECURITY; \
+    CREATE POLICY own ON note USING (author = current_user); GRANT SELECT ON note TO api; \
+    CREATE FUNCTION notes() RETURNS SETOF note SECURITY DEFINER LANGUAGE sql AS 'TABLE public.note'; \
+    CREATE VIEW listed AS TABLE note; ALTER FUNCTION notes OWNER TO api; ALTER VIEW listed OWNER TO api";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn objects_that_run_as_their_owner_keep_it_or_are_refused() {
+    let ([server, other], dir) = ([(); 2].map(|()| PgServer::start(&[])), TestDir::new());
+    for name in ["shop", "copy", "closed"] {
+        server.sql("postgres", &format!("CREATE DATABASE {name}"));
+    }
+    server.sql("shop", GUARDED);
+    let source = server.url("shop");
+    clone(&dir, &source, &server.url("copy")).ok().await;
+    let read = "SET ROLE ann; SELECT author FROM notes()";
+    assert_eq!(server.sql("copy", read), "api");
+    assert_eq!(server.sql("copy", "SELECT author FROM listed"), "api");
+
+    other.sql("postgres", "CREATE DATABASE copy");
+    let refused = clone(&TestDir::new(), &source, &other.url("copy")).run().await;
+    for word in ["ST2011", "omitted-protection:notes()", "omitted-protection:listed"] {
+        assert!(refused.stderr.contains(word), "{refused}");
+    }
+    assert_eq!(other.sql("copy", "SELECT to_regclass('note')"), "");
+
+    server.sql("shop", "REVOKE CONNECT ON DATABASE shop FROM PUBLIC");
+    let refused = clone(&TestDir::new(), &source, &server.url("closed")).run().await;
+    assert!(refused.stderr.contains("omitted-protection:CONNECT"), "{refused}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn existing_tables_have_row_security_before_their_first_row() {
+    let (server, dir) = (PgServer::start(&[]), TestDir::new());
+    server.sql("postgres", "CREATE DATABASE shop");
+    server.sql("postgres", "CREATE DATABASE copy");
+    server.sql("shop", GUARDED);
+    let existing = "CREATE TABLE note (id int PRIMARY KEY, author name); GRANT SELECT ON note TO ann";
+    server.sql("copy", existing);
+    let (source, target) = (server.url("shop"), server.url("copy"));
+    let append = ["--target-mode", "append"];
+    let refused = clone(&TestDir::new(), &source, &target).args(&append).run().await;
+    assert!(refused.stderr.contains("omitted-protection:note "), "{refused}");
+
+    let truncate = ["--target-mode", "truncate", "--follow"];
+    let mut job = clone(&dir, &source, &target).args(&truncate).spawn();
+    job.wait_output("in sync", short_wait()).await;
+    assert_eq!(server.sql("copy", "SELECT count(*) FROM note"), "2");
+    assert_eq!(server.sql("copy", "SET ROLE ann; TABLE note"), "");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_gives_existing_roles_no_access_to_other_databases() {
+    let (server, dir) = (PgServer::start(&[]), TestDir::new());
+    server.sql("postgres", "CREATE DATABASE shop");
+    server.sql("postgres", "CREATE DATABASE scratch");
+    server.sql(
+        "shop",
+        "CREATE ROLE payroll; CREATE ROLE eve BYPASSRLS IN ROLE payroll; CREATE ROLE gone IN ROLE payroll; \
+         CREATE TABLE salary (id int PRIMARY KEY); GRANT SELECT ON salary TO payroll",
+    );
+    let archive = format!("file://{}", dir.file("archive"));
+    let sterna = |words: &[&str]| {
+        let command = Sterna::new(dir.path(), words).env("XDG_STATE_HOME", &dir.file("xdg"));
+        command.superuser("only a superuser could restore BYPASSRLS")
+    };
+    sterna(&["backup", "create", &server.url("shop"), &archive]).ok().await;
+    server.sql("postgres", "REVOKE payroll FROM eve; ALTER ROLE eve NOBYPASSRLS; DROP ROLE gone");
+    let restored = sterna(&["restore", &archive, &server.url("scratch"), "--grants"]).ok().await;
+    assert!(restored.to_string().contains("GRANT payroll TO eve"), "{restored}");
+    let readers = "SELECT string_agg(rolname, ' ') FROM pg_roles WHERE rolname IN ('payroll', 'eve', 'gone') \
+                   AND (rolbypassrls OR has_table_privilege(oid, 'salary', 'SELECT'))";
+    for database in ["shop", "scratch"] {
+        assert_eq!(server.sql(database, readers), "payroll", "{database}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn mariadb_copy_gives_no_trigger_or_account_more_than_its_tables() {
+    let (server, other) = tokio::join!(MariadbServer::start(&[]), MariadbServer::start(&[]));
+    let url = |port: u16, database: &str| format!("mysql://root@127.0.0.1:{port}/{database}");
+    let shop = "CREATE DATABASE shop; USE shop; CREATE USER app; GRANT ALL ON shop.* TO app; \
+        CREATE TABLE country (id INT PRIMARY KEY); \
+        CREATE DEFINER = app TRIGGER stamp BEFORE INSERT ON country FOR EACH ROW SET NEW.id = 1";
+    let payroll = "CREATE DATABASE shop; CREATE TABLE shop.salary (id INT PRIMARY KEY)";
+    for (port, sql) in [(server.port, shop), (other.port, payroll)] {
+        let mut admin = connect_mysql(&url(port, "")).await;
+        admin.query_drop(sql).await.expect(sql);
+    }
+    for (options, expected) in [
+        (&[][..], "omitted-protection:stamp"),
+        (&["--grants", "-t", "country"], "omitted-protection:`app`@`%`"),
+    ] {
+        let dir = TestDir::new();
+        let copy = clone(&dir, &url(server.port, "shop"), &url(other.port, "shop"));
+        let refused = copy.superuser("the trigger would run as root").args(options).run().await;
+        assert!(refused.stderr.contains(expected), "{refused}");
+    }
 }
 
 #[tokio::test]

@@ -3,6 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::schema::inventory::Item;
 use crate::base::error_code::Code;
 
 /// The outcome of a check, ordered from best to worst.
@@ -59,6 +60,9 @@ pub struct Check {
     /// The error code with which a job would fail; `None` if the check passed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub code: Option<Code>,
+    /// The findings that join the job's inventory, and thus pass the acceptance gate.
+    #[serde(skip)]
+    pub items: Vec<Item>,
 }
 
 impl Check {
@@ -71,6 +75,7 @@ impl Check {
             means: String::new(),
             fixes: Vec::new(),
             code: None,
+            items: Vec::new(),
         }
     }
 
@@ -91,6 +96,11 @@ impl Check {
 
     pub fn means(mut self, impact: impl Into<String>) -> Check {
         self.means = impact.into();
+        self
+    }
+
+    pub fn with_items(mut self, items: impl IntoIterator<Item = Item>) -> Check {
+        self.items.extend(items);
         self
     }
 

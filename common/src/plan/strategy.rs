@@ -24,6 +24,15 @@ pub struct PlanStrategy {
     /// For the primary of a server group, the selected databases that the target had at planning.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unrelated_databases: Vec<String>,
+    /// Whether more than lost rows and protection need acceptance. Jobs of Sterna 0.2 ask nothing new.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub gates_every_harm: bool,
+    /// The roles that keep their objects without `--grants`, because some of these run as their owner.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub kept_owners: BTreeSet<String>,
+    /// The backup's accounts that the target had before a restore, which never widens them.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub existing_accounts: BTreeSet<String>,
     /// The notes that must be shown when the job starts.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub hazards: Vec<String>,
@@ -103,6 +112,9 @@ impl PlanStrategy {
             cutover_keys: findings.cutover_keys,
             claimed_tables: findings.claimed_tables.clone(),
             unrelated_databases: findings.unrelated_databases.clone(),
+            gates_every_harm: true,
+            kept_owners: findings.kept_owners.clone(),
+            existing_accounts: findings.existing_accounts.clone(),
             hazards: findings.hazards.clone(),
             // Only a server discards its change log.
             retains_log: catalog.servers.is_some() && !source.engine.facts().is_file,

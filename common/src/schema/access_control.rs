@@ -99,6 +99,23 @@ impl AccessRule {
             || (self.kind == AccessKind::Setting && self.object.is_empty())
     }
 
+    /// Returns the role that a membership grants.
+    pub fn granted_role(&self) -> Option<&str> {
+        let rest = self.grant.strip_prefix("GRANT ").filter(|_| self.kind == AccessKind::Membership)?;
+        Some(rest.split_once(&format!(" TO {}", self.account))?.0)
+    }
+
+    /// Returns whether the rule changes what one of the `existing` accounts can do outside the job's
+    /// database, or gives its access to another. A new role has privileges only in that database.
+    pub fn widens(&self, existing: &BTreeSet<String>) -> bool {
+        let affected = self.granted_role().unwrap_or(&self.account);
+        self.kind >= AccessKind::Attribute
+            && self.is_server_wide()
+            && !self.grant.contains(" IN DATABASE ")
+            && !self.grant.is_empty()
+            && existing.contains(affected)
+    }
+
     /// Returns the rule as an object that a DDL task can create.
     pub fn to_object(&self) -> SchemaObject {
         let statement = |sql: &String| Vec::from_iter((!sql.is_empty()).then(|| sql.clone()));

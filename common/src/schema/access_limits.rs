@@ -50,6 +50,8 @@ pub struct AccessLimits {
     filtered_views: BTreeSet<String>,
     /// Whether the job gives the objects their owners later.
     awaits_owners: bool,
+    /// The roles that get their objects later, even without `--grants`.
+    kept_owners: BTreeSet<String>,
 }
 
 impl AccessLimits {
@@ -84,10 +86,11 @@ impl AccessLimits {
     }
 
     /// Returns the limits of rules that have the target's names, with every object [`Securable::Named`].
-    pub(super) fn from_named_rules(rules: &[AccessRule]) -> AccessLimits {
+    pub fn from_named_rules(rules: &[AccessRule]) -> AccessLimits {
         let mut limits = AccessLimits::default();
         for rule in rules {
-            if let Some(role) = granted_role(rule) {
+            // A membership with options may pass on no privileges.
+            if let Some(role) = rule.granted_role().filter(|_| rule.grant.ends_with(&rule.account)) {
                 let members = limits.members.entry(role.to_owned()).or_default();
                 members.push(rule.account.clone());
             }
@@ -118,39 +121,14 @@ impl AccessLimits {
         self
     }
 
-    /// Records the views among `objects` that read a table with forced row-level security as their
-    /// owner, also through other views.
+    /// Records the views among `objects` that read a table with forced row-level security.
     pub fn with_filtered_views(mut self, objects: &[SchemaObject]) -> AccessLimits {
-        let mentions = |object: &SchemaObject, text: &str| {
-            object.statements.iter().any(|sql| sql.contains(text))
-        };
-        let mut unvisited = Vec::from_iter(
-            objects
-                .iter()
-                .filter(|object| sets_row_security(object, "FORCE")),
-        );
-        while let Some(read) = unvisited.pop() {
-            let name = read.name.rsplit('.').next().unwrap_or_default();
-            let reads = |sql: &String| {
-                sql.contains(name) && Syntax::STANDARD.tokens(sql).any(|token| token.text == name)
-            };
-            for view in objects
-                .iter()
-                .filter(|object| object.kind.ends_with("view"))
-            {
-                let is_invoker = || {
-                    ["'true'", "'on'", "true", "on"]
-                        .iter()
-                        .any(|on| mentions(view, &format!("security_invoker={on}")))
-                };
-                if view.statements.iter().any(reads)
-                    && !is_invoker()
-                    && self.filtered_views.insert(view.name.clone())
-                {
-                    unvisited.push(view);
-                }
-            }
-        }
+        self.filtered_views = views_behind_row_security(objects, "FORCE");
+        self
+    }
+
+    pub fn with_kept_owners(mut self, owners: &BTreeSet<String>) -> AccessLimits {
+        self.kept_owners.clone_from(owners);
         self
     }
 
@@ -166,9 +144,11 @@ impl AccessLimits {
 
     /// Returns whether no role may use the object yet, because it would run as Sterna's role
     /// instead of its owner on the source.
-    pub fn withholds_all(&self, object: &SchemaObject) -> bool {
+    pub fn withholds_all(&self, object: &SchemaObject, securable: &Securable) -> bool {
+        let owners = self.grantees(securable, ALL_PRIVILEGES, true);
+        let is_kept = owners.iter().any(|owner| self.kept_owners.contains(*owner));
         self.filtered_views.contains(&object.name)
-            || (self.awaits_owners
+            || ((self.awaits_owners || is_kept)
                 && (object.kind.ends_with("view") || is_security_definer(object)))
     }
 
@@ -206,6 +186,31 @@ impl AccessLimits {
         }
         holders.contains(role) || holders.contains(PUBLIC)
     }
+}
+
+/// Returns the views among `objects` that read, as their owner and also through other views, a table
+/// whose row-level security is set by `verb`: `ENABLE` or `FORCE`.
+pub(super) fn views_behind_row_security(objects: &[SchemaObject], verb: &str) -> BTreeSet<String> {
+    let is_invoker = |view: &SchemaObject| {
+        ["'true'", "'on'", "true", "on"].iter().any(|on| {
+            let option = format!("security_invoker={on}");
+            view.statements.iter().any(|sql| sql.contains(&option))
+        })
+    };
+    let mut views = BTreeSet::new();
+    let mut unvisited = Vec::from_iter(objects.iter().filter(|object| sets_row_security(object, verb)));
+    while let Some(read) = unvisited.pop() {
+        let name = read.name.rsplit('.').next().unwrap_or_default();
+        let reads = |sql: &String| {
+            sql.contains(name) && Syntax::STANDARD.tokens(sql).any(|token| token.text == name)
+        };
+        for view in objects.iter().filter(|object| object.kind.ends_with("view")) {
+            if view.statements.iter().any(reads) && !is_invoker(view) && views.insert(view.name.clone()) {
+                unvisited.push(view);
+            }
+        }
+    }
+    views
 }
 
 /// Returns, by unquoted table name, the objects that undo the row-level security that `former` enables
@@ -287,14 +292,6 @@ pub fn is_security_definer(object: &SchemaObject) -> bool {
         && attributes.any(|line| line.starts_with(' ') && line.contains(" SECURITY DEFINER"))
 }
 
-/// Returns the role of a membership without options.
-fn granted_role(rule: &AccessRule) -> Option<&str> {
-    let rest = rule.grant.strip_prefix("GRANT ")?;
-    let role = rest
-        .strip_suffix(rule.account.as_str())?
-        .strip_suffix(" TO ");
-    role.filter(|_| rule.kind == AccessKind::Membership)
-}
 
 pub(super) fn source_grant(rule: &AccessRule) -> Option<SourceGrant> {
     let list = match rule.kind {

@@ -17,6 +17,10 @@ pub struct InspectionFindings {
     /// The full names of the source tables whose filter matches no target row.
     pub claimed_tables: BTreeSet<String>,
     pub unrelated_databases: Vec<String>,
+    /// See [`crate::plan::strategy::PlanStrategy::kept_owners`].
+    pub kept_owners: BTreeSet<String>,
+    /// See [`crate::plan::strategy::PlanStrategy::existing_accounts`].
+    pub existing_accounts: BTreeSet<String>,
     /// Warnings about harm to data or applications, for users who never run `sterna check`.
     pub hazards: Vec<String>,
 }

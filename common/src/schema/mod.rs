@@ -4,6 +4,7 @@
 pub mod access_changes;
 pub mod access_control;
 pub mod access_limits;
+pub mod object_owners;
 pub mod difference;
 pub mod history;
 mod inspection_findings;

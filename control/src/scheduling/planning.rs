@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use crate::state::{Command, Job, State};
 use common::assessment::planning::plan_assessment;
-use common::base::error_code::Failure;
+use common::base::error_code::{Code, Failure};
 use common::base::id::JobId;
 use common::base::limits::LARGE_PLAN_TABLES;
 use common::plan::pagination::CatalogPage;
@@ -148,8 +148,11 @@ impl PlanningInput {
             });
             let spec = spec.as_ref().unwrap_or(&self.spec);
             let mut plan = plan_verification(catalog, spec, seed, self.slots)?.in_group(self.group);
-            if let Some(followed) = &self.followed {
-                plan.skip_deferred_tables(followed);
+            match &self.followed {
+                Some(followed) => plan.skip_deferred_tables(followed),
+                // The migration has passed the gate.
+                None if self.migration.is_some() => {}
+                None => plan.inventory().require_acceptance(spec)?,
             }
             plan.strategy.shared_tables.extend(self.shared_tables);
             if let Some((spec, migration)) = &self.migration {
@@ -159,7 +162,10 @@ impl PlanningInput {
             return Ok(plan);
         }
         let others = self.parent.as_ref().map_or(&[][..], |plan| &plan.tables);
-        let mut plan = plan::build_plan_among(catalog, &self.spec, seed, self.slots, others)?
+        // Only another engine converts values, and a catalog can be large.
+        let spare = (catalog.source.engine != catalog.target.engine).then(|| catalog.clone());
+        let mut plan = plan::build_plan_among(catalog, &self.spec, seed, self.slots, others)
+            .map_err(|failure| with_omissions(failure, spare, &self.spec))?
             .in_group(self.group);
         plan.inventory().require_acceptance(&self.spec)?;
         if let Some(forward) = &self.followed {
@@ -176,4 +182,16 @@ impl PlanningInput {
         }
         Ok(plan)
     }
+}
+
+/// Extends the refusal of lossy conversions by that of omissions, so that one answer suffices.
+fn with_omissions(mut failure: Failure, catalog: Option<Catalog>, spec: &JobSpec) -> Failure {
+    if let Some(catalog) = catalog.filter(|_| failure.code == Code::LossNotAccepted)
+        && let Ok(plan) = plan::build_plan(catalog, &spec.accepting_all(), 0, 1)
+        && let Err(omissions) = plan.inventory().require_acceptance(spec)
+    {
+        failure.what = format!("{}\n{}", failure.what, omissions.what);
+        failure.add_remedies(omissions.remedies());
+    }
+    failure
 }

@@ -1,5 +1,6 @@
 //! `sterna explain`: describes an error code or a data loss code, or lists all codes.
 
+use common::plan::loss_acceptance::Accepted;
 use common::base::did_you_mean::closest_match;
 use common::base::error_code::{Code, Failure};
 use common::plan::data_loss::Loss;
@@ -110,7 +111,7 @@ fn find_topic(text: &str) -> Result<ExplainTopic> {
     if let Some(loss) = Loss::ALL.iter().find(|loss| loss.code() == lower) {
         return Ok(ExplainTopic::Loss(*loss));
     }
-    if ["omitted-rows", "omitted-protection"].contains(&lower.as_str()) {
+    if lower.parse().is_ok_and(Accepted::is_omission) {
         return Ok(ExplainTopic::Error(Code::LossNotAccepted));
     }
     let errors: Vec<&str> = Code::ALL.iter().map(|code| code.as_str()).collect();

@@ -77,6 +77,8 @@ pub const EXTRA_SETUPS: &[(Setup, u64, &str)] = &[
     (Setup::JsonDocuments, 25, ""),
     (Setup::WriteAfterRestore, 60, "restore|backup !cutover"),
     (Setup::RestoreBeside, 50, "restore from-postgres same-engine !stock-source !standby-source"),
+    (Setup::DefinerFunction, 50, "superuser from-postgres same-engine !cutover"),
+    (Setup::ScheduledEvent, 50, "copy|restore superuser from-mariadb to-mariadb"),
 ];
 
 const DROPS: &str = "apply|restore !append !truncate !adopt";

@@ -78,7 +78,7 @@ pub fn of_story(story: &Story) -> Vec<Bystander> {
     let mut all = Vec::new();
     for &setup in &story.setup {
         let needs_copy = match setup {
-            Setup::DefaultPrivileges => false,
+            Setup::DefaultPrivileges | Setup::DefinerFunction | Setup::ScheduledEvent => false,
             Setup::TargetChild => true,
             _ => !story.keeps_target_tables(),
         };
@@ -124,6 +124,15 @@ const ANONYMOUS_ROLE: [&str; 4] = [
     "DROP OWNED BY dba_anon",
 ];
 
+/// The owner of a `SECURITY DEFINER` function. Nobody may call it while it has another.
+const FUNCTION_OWNER: [&str; 4] = [
+    "CREATE ROLE dba_api",
+    "SELECT 1 - COUNT(*) FROM pg_proc WHERE proname = 'dba_caller' \
+     AND proowner <> 'dba_api'::regrole AND has_function_privilege('public', oid, 'EXECUTE')",
+    "",
+    "DROP OWNED BY dba_api",
+];
+
 fn on_source(story: &Story, setup: Setup) -> Option<Scripts> {
     Some(match setup {
         Setup::RowFilter => other_tenant(2),
@@ -133,6 +142,20 @@ fn on_source(story: &Story, setup: Setup) -> Option<Scripts> {
             scripts[0] += "; GRANT SELECT ON ALL TABLES IN SCHEMA public TO dba_anon";
             scripts
         }
+        Setup::DefinerFunction => {
+            let mut scripts = FUNCTION_OWNER.map(String::from);
+            scripts[0] += "; CREATE FUNCTION dba_caller() RETURNS name SECURITY DEFINER LANGUAGE sql \
+                           AS 'SELECT current_user'; ALTER FUNCTION dba_caller OWNER TO dba_api";
+            scripts
+        }
+        Setup::ScheduledEvent => [
+            "CREATE EVENT dba_tick ON SCHEDULE EVERY 1 DAY DO DO 1",
+            "SELECT COUNT(*) FROM information_schema.events \
+             WHERE event_schema = DATABASE() AND status = 'ENABLED'",
+            "",
+            "DROP EVENT dba_tick",
+        ]
+        .map(String::from),
         Setup::ExcludedParent => parent_table("dba_region"),
         Setup::ExternalParent => {
             let mut scripts = parent_table("dba_crm.dba_region");
@@ -154,6 +177,14 @@ fn on_target(story: &Story, setup: Setup) -> Option<Scripts> {
         Setup::TargetRows => return Some(other_tenant(3)),
         Setup::TargetPublication => PUBLICATION,
         Setup::DefaultPrivileges => ANONYMOUS_ROLE,
+        Setup::DefinerFunction => FUNCTION_OWNER,
+        Setup::ScheduledEvent => [
+            "",
+            "SELECT 1 - COUNT(*) FROM information_schema.events \
+             WHERE event_schema = DATABASE() AND status = 'ENABLED'",
+            "",
+            "DROP EVENT IF EXISTS dba_tick",
+        ],
         Setup::TargetColumn => [
             "ALTER TABLE customer ADD dba_score INT",
             "SELECT 1 + COUNT(*) FROM customer WHERE dba_score < 0",

@@ -460,7 +460,7 @@ impl<'a> Job<'a> {
         let losses = self
             .options
             .iter()
-            .filter(|option| option.starts_with("--accept="));
+            .filter(|option| option.starts_with("--accept=") && !option.starts_with("--accept=omitted-"));
         losses
             .filter_map(|loss| loss.split_once(':'))
             .map(|(_, column)| column.replacen(self.story.table_prefix(), "", 1))

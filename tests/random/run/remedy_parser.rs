@@ -136,8 +136,10 @@ pub fn parse_remedy(line: &str) -> Option<RemedyAction> {
 
 /// Parses a remedy that repeats the command, possibly with further options.
 fn parse_rerun(line: &str) -> Option<RemedyAction> {
-    if let Some(accepted) = option_value(line, "--accept ") {
-        let mut more = vec![format!("--accept={accepted}")];
+    let flags = line.match_indices("--accept ");
+    let accepted = flags.filter_map(|(at, flag)| option_value(&line[at..], flag));
+    let mut more = Vec::from_iter(accepted.map(|accepted| format!("--accept={accepted}")));
+    if !more.is_empty() {
         if line.contains("--target-mode recreate") {
             more.push("--target-mode=recreate".to_owned());
         }

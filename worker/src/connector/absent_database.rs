@@ -2,6 +2,7 @@
 //! assessments change nothing. The database appears empty, and its server answers everything else.
 
 use async_trait::async_trait;
+use common::schema::object_owners::TargetAccounts;
 use common::base::error_code::Code;
 use common::base::id::JobUid;
 use common::cdc::Checkpoint;
@@ -170,6 +171,10 @@ impl TargetConnector for AbsentDatabase {
         }
         request.mode = AccessMode::Rehearse(Vec::new());
         self.server.writable()?.sync_access(request).await
+    }
+
+    async fn accounts(&self) -> Result<TargetAccounts> {
+        self.server.writable()?.accounts().await
     }
 
     async fn define(&self, _: DdlRequest) -> Result<()> {

@@ -1,6 +1,7 @@
 //! Migrates accounts, owners and privileges, and reports in advance what cannot be migrated. Copies,
 //! cutovers and restores share this code.
 
+use common::schema::object_owners::rules_of_owners;
 use common::base::error_code::{Code, ErrorClass};
 use common::plan::Plan;
 use common::plan::preflight_result::{Check, CheckScope};
@@ -41,12 +42,18 @@ impl AccessMigration<'_> {
         Ok(rules_for_job(rules, self.engine, self.plan, self.spec))
     }
 
-    /// Reads the rules that the job applies: without `--grants`, only the settings of the database.
+    /// Reads the rules that the job applies: without `--grants`, only the settings of a moved database
+    /// and the rules of the owners that the plan keeps.
     pub(crate) async fn read_migrated_rules(&self) -> Result<Vec<AccessRule>> {
         let mut rules = self.read_rules().await?;
+        let strategy = self.plan.map(|plan| &plan.strategy);
+        let kept = strategy.map(|strategy| rules_of_owners(&rules, &strategy.kept_owners));
         rules.retain(|rule| {
-            self.spec.grants || (rule.kind == AccessKind::Setting && rule.account == PUBLIC)
+            let is_setting = rule.kind == AccessKind::Setting && rule.account == PUBLIC;
+            (self.spec.grants || (is_setting && self.spec.migrates_database_settings()))
+                && !strategy.is_some_and(|strategy| rule.widens(&strategy.existing_accounts))
         });
+        rules.extend(kept.into_iter().flatten());
         let member = self.plan.and_then(|plan| plan.strategy.group.as_ref());
         if !self.spec.migrates_server_roles() {
             return Ok(rules);
@@ -111,6 +118,14 @@ impl AccessMigration<'_> {
             .means("the application may be unable to log in there, or may see other rows")
             .fix(fix);
         Ok((!gaps.is_empty()).then_some(check))
+    }
+
+    /// Returns those of `rules` that do not hold on the target.
+    pub(super) async fn missing(&self, mut rules: Vec<AccessRule>) -> Result<Vec<AccessRule>> {
+        let required = rules.iter().cloned().map(|rule| AccessRule { optional: false, ..rule });
+        let gaps = self.sync(required.collect(), AccessMode::Compare, LeaseCheck::always()).await?;
+        rules.retain(|rule| gaps.iter().any(|gap| gap.what == rule.describe()));
+        Ok(rules)
     }
 
     async fn sync(

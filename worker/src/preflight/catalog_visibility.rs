@@ -1,9 +1,9 @@
 //! The check `visibility`: tables and objects that may exist although the catalog does not list them.
-//! It only warns, so that an account with nothing but `SELECT` can still copy what it sees.
 
 use common::plan::preflight_result::{Check, CheckScope, visibility_note};
 use common::schema::inventory::{Consequence, HIDDEN_KIND, Item, Reason};
-use common::schema::{Catalog, TableSchema};
+use common::schema::{Engine, TableSchema};
+use common::base::glob_pattern::is_literal;
 use common::spec::job::JobSpec;
 use connector_base::shared::preflight::check_result_builders::{check_not_run, with_fixes};
 use connector_base::{Connector, NotVisible};
@@ -26,27 +26,19 @@ pub(crate) async fn check(
     let mut fixes = hidden.into_iter().map(|item| item.fix);
     let impact = "objects that the account cannot see are neither copied nor compared";
     let check = NotVisible::new(subjects, fixes.next()?).warning(NAME, scope, impact);
-    Some(with_fixes(check, fixes))
+    let check = with_fixes(check, fixes);
+    let is_named = !spec.include.is_empty() && spec.include.iter().all(|name| is_literal(name));
+    // PostgreSQL lists the tables that it cannot read, so a migration has an item for each.
+    let is_itemized = spec.purpose.is_migration() && spec.source.engine() == Some(Engine::Postgres);
+    // An object that only the target hides shows up as a difference.
+    let consequence = if is_named || is_itemized || scope == CheckScope::Target {
+        Consequence::Behavior
+    } else {
+        Consequence::Unknown
+    };
+    let name = format!("of the {}", scope.word());
+    let item = Item::omitted(HIDDEN_KIND, &name, Reason::MissingPrivilege, consequence);
+    let item = visibility_note(&check).map(|note| item.with_note(note));
+    Some(check.with_items(item))
 }
 
-/// Adds what `checks` found to be hidden to the inventory of `catalog`.
-pub(crate) fn record(checks: &[Check], catalog: &mut Catalog) {
-    catalog
-        .findings
-        .inventory
-        .extend(
-            checks
-                .iter()
-                .filter(|it| it.name == NAME)
-                .filter_map(|check| {
-                    let name = format!("of the {}", check.end.word());
-                    let item = Item::omitted(
-                        HIDDEN_KIND,
-                        &name,
-                        Reason::MissingPrivilege,
-                        Consequence::Unknown,
-                    );
-                    visibility_note(check).map(|note| item.with_note(note))
-                }),
-        );
-}

@@ -8,6 +8,7 @@ pub mod assessment_input;
 pub(crate) mod catalog_visibility;
 mod cdc_hazards;
 mod change_ownership;
+pub(crate) mod access_widening;
 mod clock_and_disk;
 pub(crate) mod ddl_dry_run;
 pub(crate) mod direction;
@@ -37,7 +38,7 @@ use common::cutover::Side;
 use common::plan::preflight_result::{Check, CheckOutcome, CheckScope, visibility_note};
 use common::plan::{mapping, naming};
 use common::schema::inventory::Item;
-use common::schema::{EndpointFacts, SchemaObject, TableRef, TableSchema};
+use common::schema::{Catalog, EndpointFacts, SchemaObject, TableRef, TableSchema};
 use common::spec::group::GroupMember;
 use common::spec::job::{FollowMode, JobSpec, TargetMode};
 use common::transform::table_schema;
@@ -166,7 +167,7 @@ async fn check_plan(
 ) -> Result<()> {
     let seen = pair_inspections(source, target, spec, inspections).await?;
     let mut catalog = seen.build_catalog(source, spec, 1).await?;
-    catalog_visibility::record(checks, &mut catalog);
+    record_items(checks, &mut catalog);
     let mut planned = PlannedCatalog::new(spec, &mut catalog).in_group(group);
     if blocking_error(checks).is_none() {
         checks.extend(check_catalog(source, target, spec, &mut planned).await);
@@ -180,6 +181,12 @@ async fn check_plan(
     checks.extend(plan.inventory().check(spec));
     checks.extend(generated_columns::check_generated_values(&plan, spec));
     Ok(())
+}
+
+/// Adds the items of `checks` to the inventory of `catalog`.
+pub(crate) fn record_items(checks: &[Check], catalog: &mut Catalog) {
+    let items = checks.iter().flat_map(|check| check.items.clone());
+    catalog.findings.inventory.extend(items);
 }
 
 /// Only warns: a job does not start without a plan, so nothing can be lost.
@@ -198,6 +205,7 @@ pub(crate) async fn check_catalog(
     spec: &JobSpec,
     planned: &mut PlannedCatalog<'_>,
 ) -> Vec<Check> {
+    let access = Box::pin(access_widening::review(source, target, spec, planned)).await;
     let catalog = planned.catalog();
     // The dry run has its own plan, in which all losses are accepted.
     let definitions = ddl_dry_run::check(target, spec, catalog).await;
@@ -237,6 +245,7 @@ pub(crate) async fn check_catalog(
         .chain(hazards)
         .chain(shards)
         .chain(roles)
+        .chain(access)
         .chain(check_outside_cascades(spec, catalog))
         .chain(check_outside_parents(spec, catalog))
         .chain(assessment_input::check_behavior(spec, planned))

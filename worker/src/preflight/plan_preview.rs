@@ -44,7 +44,7 @@ pub async fn preview(spec: &JobSpec, secrets: &Secrets, slots: u32) -> Result<Pr
         let checking = preflight::check_catalog(&*source, &*target, spec, &mut planned);
         checks.extend(Box::pin(checking).await);
     }
-    preflight::catalog_visibility::record(&checks, &mut catalog);
+    preflight::record_items(&checks, &mut catalog);
     let failed = preflight::blocking_error(&checks).map(|error| error.failure);
     checks.retain(|check| check.grade == CheckOutcome::Warning);
     Ok(Preview {

@@ -1,10 +1,11 @@
 //! Names the access that will differ between source and target: default privileges that Sterna
 //! withholds, and restrictions that it cannot enforce.
 
+use common::schema::inventory::{Consequence, Item, Reason};
 use common::base::error_code::Code;
 use common::plan::preflight_result::{Check, CheckScope};
 use common::schema::access_control::{AccessKind, PUBLIC};
-use common::schema::access_limits::{AccessLimits, Securable, is_security_definer};
+use common::schema::access_limits::{AccessLimits, Securable};
 use common::schema::policies::restricted_table;
 use common::schema::{EndpointFacts, Engine, SchemaObject, TableSchema};
 use common::spec::job::JobSpec;
@@ -19,14 +20,14 @@ fn warning(name: &str, found: String) -> Check {
     Check::warning(name, CheckScope::Target, Code::Privileges, found)
 }
 
-fn fills_database(spec: &JobSpec) -> bool {
+pub(super) fn fills_database(spec: &JobSpec) -> bool {
     spec.purpose.is_migration()
         && spec.reload.is_none()
         && !spec.has_rows()
         && !spec.target.is_archive()
 }
 
-fn enforces_limits(database: &dyn Connector) -> bool {
+pub(super) fn enforces_limits(database: &dyn Connector) -> bool {
     database
         .writable()
         .is_ok_and(|target| target.enforces_access_limits())
@@ -64,8 +65,6 @@ pub(super) async fn check(
         Some(
             "a restrictive policy reads a table outside the job; if the target lacks that table, roles will see no rows",
         )
-    } else if !spec.makes_tables() {
-        Some("an existing target table that lacks it gets it only at completion or cutover")
     } else {
         None
     };
@@ -76,9 +75,6 @@ pub(super) async fn check(
         );
         let check = warning(ROW_SECURITY_LOST, found).means(gap);
         checks.push(check.fix("-- restrict access to these tables on the target yourself"));
-    }
-    if enforces_limits(target) && !spec.grants {
-        checks.extend(check_owner_privileges(migrated, !secured.is_empty()));
     }
     checks.extend(
         Box::pin(check_extensions(
@@ -143,21 +139,13 @@ async fn check_extensions(
         open.iter()
             .map(|privilege| format!("REVOKE {privilege} FROM PUBLIC")),
     );
-    (!open.is_empty()).then_some(check)
+    let items = open.iter().map(|privilege| {
+        Item::omitted("revocation of", privilege, Reason::MissingPrivilege, Consequence::Protection)
+            .with_note(format!("as a superuser, create the extension on the target and run REVOKE {privilege} FROM PUBLIC"))
+    });
+    (!open.is_empty()).then(|| check.with_items(items))
 }
 
-/// Names the objects that will run as Sterna's role instead of their owner on the source.
-fn check_owner_privileges(objects: &[SchemaObject], has_row_security: bool) -> Option<Check> {
-    let affected = objects.iter().filter(|object| {
-        is_security_definer(object) || (has_row_security && object.kind == "view")
-    });
-    let names = Vec::from_iter(affected.map(SchemaObject::title));
-    let found = format!("Sterna's role will own {}", format_name_list(&names));
-    let check = warning("owner-privileges", found)
-        .means("objects that run as their owner can then read every row of the migrated tables")
-        .fix("-- use --grants, which migrates the owners");
-    (!names.is_empty()).then_some(check)
-}
 
 /// Names the roles whose default privileges the job withholds, since an application may rely on them.
 pub(crate) async fn check_default_privileges(

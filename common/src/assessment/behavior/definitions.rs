@@ -6,7 +6,6 @@ use super::columns::column_names;
 use super::values::{like_patterns, time_zone};
 use crate::assessment::decision::{Decision, JobSetting};
 use crate::assessment::finding::Severity;
-use crate::base::glob_pattern::escape;
 use crate::cutover::reverse_replication_plan::{
     failback_obstacles, predict_reverse_check, rounded_in_reverse,
 };
@@ -176,26 +175,15 @@ fn replica_identity(spec: &JobSpec, plan: &Plan) -> Option<Decision> {
 /// Asks for the omissions without whose acceptance the job is refused.
 pub(crate) fn unaccepted_omissions(spec: &JobSpec, plan: &Plan) -> Vec<Decision> {
     let inventory = plan.inventory();
-    if inventory.require_acceptance(spec).is_ok() {
-        return Vec::new();
-    }
-    let decide = |consequence: Consequence| {
+    let decide = |(consequence, open): (Consequence, Vec<&Item>)| {
         let code = Accepted::for_omission(consequence)?.code();
-        let open = Vec::from_iter(inventory.omitted().filter(|item| {
-            item.consequence() == Some(consequence)
-                && !spec.accept.iter().any(|it| it.covers_item(item))
-        }));
-        let settings = open.iter().map(|item| match item.name.as_str() {
-            "" => JobSetting::Accept(format!("{code}:*")),
-            name => JobSetting::Accept(format!("{code}:{}", escape(name))),
-        });
-        let titles = open.iter().map(|it| it.title()).collect();
+        let acceptances = open.iter().filter_map(|item| item.acceptance());
+        let settings = acceptances.map(|acceptance| JobSetting::Accept(acceptance.to_string()));
+        let titles = open.iter().map(|item| item.title()).collect();
         let mut decision = Decision::new(code, titles, "the job omits these items")?;
         decision.severity = Severity::Blocking;
         Some(decision.with_choice(settings.collect(), consequence.describe()))
     };
-    [Consequence::Rows, Consequence::Protection]
-        .into_iter()
-        .filter_map(decide)
-        .collect()
+    let open = inventory.unaccepted(spec);
+    open.into_iter().filter_map(decide).collect()
 }

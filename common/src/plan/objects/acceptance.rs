@@ -1,17 +1,19 @@
-//! Decides which omissions the user must accept: those that lose rows or their protection.
+//! The acceptance gate: a job is refused until the user has accepted, by name, each item that would
+//! lose rows, protection or integrity, change results, or have an unknown effect.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::error_code::{Code, Failure};
 use crate::base::glob_pattern::{Pattern, escape};
 use crate::base::shell_quoting::shell_word;
 use crate::plan::loss_acceptance::{Accepted, LossAcceptance};
 use crate::plan::preflight_result::{Check, CheckScope};
-use crate::schema::inventory::{Consequence, Disposition, Inventory, Item, REVIEW_ADVICE, Reason};
+use crate::schema::inventory::{Consequence, Disposition, HIDDEN_KIND, Inventory, Item, REVIEW_ADVICE, Reason};
 use crate::spec::job::JobSpec;
 
-/// Above this number of items, a refusal suggests a wildcard.
-const FLAGS_MAX: usize = 10;
+/// Above this number of items with one consequence, a refusal suggests a wildcard.
+const FLAGS_MAX: usize = 50;
+const NOTES_MAX: usize = 10;
 
 impl LossAcceptance {
     /// Returns whether the omission of `item` is accepted, by its name or that of its table.
@@ -22,48 +24,76 @@ impl LossAcceptance {
     }
 }
 
-/// Returns the code with which the user has yet to accept `item`.
-fn missing_code(item: &Item, spec: &JobSpec) -> Option<&'static str> {
-    let Disposition::Omitted {
-        reason,
-        consequence,
-    } = item.disposition
-    else {
-        return None;
-    };
-    let code = Accepted::for_omission(consequence)?.code();
-    // The backup has lost these rows. Refusing its restore would save none.
-    let is_past = reason == Reason::NotInBackup && consequence == Consequence::Rows;
-    (!is_past && !spec.accept.iter().any(|it| it.covers_item(item))).then_some(code)
+impl Item {
+    /// Returns whether the job `spec` is refused because of this item.
+    fn needs_acceptance(&self, spec: &JobSpec) -> bool {
+        let Disposition::Omitted {
+            reason,
+            consequence,
+        } = self.disposition
+        else {
+            return false;
+        };
+        // Refusing a restore brings nothing back, unless the restore itself does the harm.
+        let is_past = reason == Reason::NotInBackup
+            && !matches!(consequence, Consequence::Protection | Consequence::Results);
+        // The user's selection leaves no table for the constraint to reference.
+        let is_implied = self.lacks_table && consequence == Consequence::Integrity;
+        Accepted::for_omission(consequence).is_some()
+            && !is_past
+            && !is_implied
+            && !spec.accept.iter().any(|accepted| accepted.covers_item(self))
+    }
+
+    /// Returns the acceptance that names this item.
+    pub(crate) fn acceptance(&self) -> Option<LossAcceptance> {
+        Some(LossAcceptance {
+            loss: Accepted::for_omission(self.consequence()?)?,
+            column: match self.name.as_str() {
+                "" => "*".to_owned(),
+                name => escape(name),
+            },
+        })
+    }
 }
 
 impl Inventory {
-    /// Fails if a migration would lose rows or protection without the user's acceptance. Reloads and
-    /// reverse replication leave that to their parent job.
-    pub fn require_acceptance(&self, spec: &JobSpec) -> Result<(), Failure> {
+    /// Returns the items that the user has yet to accept. Reloads and reverse replication leave that to
+    /// their parent job, and a comparison harms only by overlooking something.
+    pub(crate) fn unaccepted(&self, spec: &JobSpec) -> BTreeMap<Consequence, Vec<&Item>> {
+        let mut open = BTreeMap::<Consequence, Vec<&Item>>::new();
         let is_internal = spec.reload.is_some() || spec.reverse.is_some();
-        let open = Vec::from_iter(
-            self.omitted()
-                .filter_map(|it| Some((missing_code(it, spec)?, it))),
-        );
-        if open.is_empty() || is_internal || !spec.purpose.is_migration() {
+        for item in self.omitted().filter(|_| !is_internal) {
+            if let Some(consequence) = item.consequence()
+                && (spec.purpose.is_migration() || item.kind == HIDDEN_KIND)
+                && item.needs_acceptance(spec)
+            {
+                open.entry(consequence).or_default().push(item);
+            }
+        }
+        open
+    }
+
+    /// Fails with one list of all items that need acceptance, and their flags.
+    pub fn require_acceptance(&self, spec: &JobSpec) -> Result<(), Failure> {
+        let (mut refused, mut flags) = (Inventory::default(), BTreeSet::new());
+        for items in self.unaccepted(spec).into_values() {
+            for mut acceptance in items.iter().filter_map(|item| item.acceptance()) {
+                if items.len() > FLAGS_MAX {
+                    "*".clone_into(&mut acceptance.column);
+                }
+                flags.insert(format!("--accept {}", shell_word(&acceptance.to_string())));
+            }
+            refused.extend(items.into_iter().cloned());
+        }
+        if refused.is_empty() {
             return Ok(());
         }
-        let flags = BTreeSet::from_iter(open.iter().map(|(code, item)| {
-            let name = if open.len() > FLAGS_MAX || item.name.is_empty() {
-                "*".to_owned()
-            } else {
-                escape(&item.name)
-            };
-            format!("--accept {}", shell_word(&format!("{code}:{name}")))
-        }));
-        let mut refused = Inventory::default();
-        refused.extend(open.iter().map(|(_, item)| Item::clone(item)));
         let mut lines = vec![format!(
             "the job omits {}",
             refused.describe_omissions().join("; ")
         )];
-        refused.items.truncate(FLAGS_MAX);
+        refused.items.truncate(NOTES_MAX);
         refused.render_notes(&mut lines);
         let flags = Vec::from_iter(flags).join(" ");
         let fix = format!("to continue without these items, add {flags} (`accept` in a job file)");
@@ -91,6 +121,36 @@ impl Inventory {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::spec::job::Endpoint;
+
+    #[test]
+    fn one_refusal_names_every_harm_and_its_flags_suffice() {
+        use Consequence::*;
+        let item = |name, reason, consequence| Item::omitted("thing", name, reason, consequence);
+        let mut inventory = Inventory::default();
+        inventory.extend([
+            item("rows", Reason::Unsupported, Rows),
+            item("policy", Reason::NotInBackup, Protection),
+            item("key[1]", Reason::NoEquivalent, Integrity),
+            item("stale", Reason::ChangedLater, Results),
+            item("odd", Reason::UnknownKind, Unknown),
+            item("view", Reason::NoEquivalent, Behavior),
+            item("index", Reason::NoEquivalent, Performance),
+            item("lost earlier", Reason::NotInBackup, Integrity),
+            item("orphan key", Reason::MissingDependency, Integrity).lacking_table(true),
+        ]);
+        let mut spec = JobSpec::new("j", Endpoint::new("sqlite:a"), Endpoint::new("sqlite:b"));
+        let open = Vec::from_iter(inventory.unaccepted(&spec).into_values().flatten());
+        let names = Vec::from_iter(open.iter().map(|item| item.name.as_str()));
+        assert_eq!(names, ["rows", "policy", "key[1]", "stale", "odd"]);
+        let refusal = inventory.require_acceptance(&spec).expect_err("refused");
+        assert_eq!(refusal.fixes[0].matches("--accept ").count(), names.len());
+        for item in open {
+            assert!(inventory.require_acceptance(&spec).is_err(), "{item:?}");
+            spec.accept.extend(item.acceptance());
+        }
+        assert_eq!(inventory.require_acceptance(&spec), Ok(()));
+    }
 
     #[test]
     fn an_acceptance_covers_one_consequence_of_matching_items() {

@@ -34,7 +34,7 @@ pub struct Item {
     /// The sentence that reports the item. Several items may share one. Empty if none is needed.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub note: String,
-    /// Whether the item is excluded only because it uses a table that the job does not select.
+    /// Whether the item is left out only because it uses a table that the job does not select.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) lacks_table: bool,
 }
@@ -196,6 +196,12 @@ impl Item {
     #[must_use]
     pub fn with_note(mut self, note: impl Into<String>) -> Item {
         self.note = note.into();
+        self
+    }
+
+    #[must_use]
+    pub fn lacking_table(mut self, lacks_table: bool) -> Item {
+        self.lacks_table = lacks_table;
         self
     }
 

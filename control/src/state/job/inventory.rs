@@ -1,5 +1,7 @@
 //! The inventory of a job: that of its plan, and the omissions that tasks find later.
 
+use common::plan::loss_acceptance::{Accepted, LossAcceptance};
+use common::spec::job::JobSpec;
 use crate::state::Job;
 use common::base::error_code::Failure;
 use common::cutover::{CutoverOperation, Side};
@@ -87,13 +89,23 @@ impl Job {
         self.plan.iter().any(|plan| plan.strategy.lists_omissions)
     }
 
+    /// Returns the job's options, with the acceptances that the release which planned it implied.
+    fn accepting_spec(&self) -> JobSpec {
+        let mut spec = self.spec.clone();
+        if self.plan.iter().any(|plan| !plan.strategy.gates_every_harm) {
+            let codes = [Accepted::OmittedIntegrity, Accepted::ChangedResults, Accepted::UnknownEffect];
+            spec.accept.extend(codes.map(|loss| LossAcceptance { loss, column: "*".to_owned() }));
+        }
+        spec
+    }
+
     /// Fails if the source has gained an item whose omission needs acceptance. A cutover has its
     /// own check, and a snapshot does not include later changes.
     pub(super) fn require_accepted_omissions(&self) -> Result<(), Failure> {
         if !self.lists_omissions() || self.is_cutting_over() || self.uses_snapshot() {
             return Ok(());
         }
-        self.settled_inventory().require_acceptance(&self.spec)
+        self.settled_inventory().require_acceptance(&self.accepting_spec())
     }
 
     /// Adds the check of the inventory to the prechecks of a cutover to the target.
@@ -102,7 +114,7 @@ impl Job {
             && self.lists_omissions()
             && self.authority.is_source()
         {
-            found.extend(self.settled_inventory().check(&self.spec));
+            found.extend(self.settled_inventory().check(&self.accepting_spec()));
         }
         result
     }

@@ -246,6 +246,7 @@ impl Job {
     pub(crate) fn add_objects(&mut self) -> bool {
         let plan = self.plan.as_ref().expect("indexing follows planning");
         let none = !self.spec.grants
+            && plan.strategy.kept_owners.is_empty()
             && !self.spec.migrates_database_settings()
             && !self.spec.mirrors_schema()
             && !common::plan::objects::has_pending_objects(plan)

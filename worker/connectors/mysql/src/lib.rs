@@ -20,6 +20,7 @@ mod read;
 use std::collections::BTreeMap;
 
 use async_trait::async_trait;
+use common::schema::object_owners::TargetAccounts;
 use common::archive::ddl_log::DdlLog;
 use common::base::id::{JobUid, PartitionNo};
 use common::cdc::lineage::{Lineage, SourceOrigin};
@@ -451,6 +452,10 @@ impl TargetConnector for MysqlConnector {
         Ok(Box::new(
             ddl::object_editor::MysqlObjectEditor::open(&self.host, &work).await?,
         ))
+    }
+
+    async fn accounts(&self) -> Result<TargetAccounts> {
+        ddl::sync_access::read_target_accounts(&self.host).await
     }
 
     async fn define(&self, work: DdlRequest) -> Result<()> {

@@ -18,6 +18,7 @@ mod preflight;
 mod read;
 
 use async_trait::async_trait;
+use common::schema::object_owners::TargetAccounts;
 use common::base::id::{JobUid, PartitionNo};
 use common::cdc::lineage::{Lineage, SourceOrigin};
 use common::cdc::{CdcAvailability, Checkpoint, LogOrder, LogState, Position, StartPosition};
@@ -469,6 +470,10 @@ impl TargetConnector for Postgres {
 
     async fn object_editor(&self, work: DdlRequest) -> Result<Box<dyn ObjectEditor>> {
         Ok(Box::new(ddl::open_session(&self.host, &work).await?))
+    }
+
+    async fn accounts(&self) -> Result<TargetAccounts> {
+        ddl::sync_access::read_accounts(&self.host).await
     }
 
     async fn define(&self, work: DdlRequest) -> Result<()> {

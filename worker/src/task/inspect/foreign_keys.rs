@@ -226,6 +226,7 @@ fn omission(
 ) -> Item {
     let (name, table) = (&key.name, table.full_name());
     let parent = key.parent();
+    let is_absent = *reason == Reason::MissingDependency && why.is_empty();
     // Unlike the selection of some tables, the move of a server does not ask for this loss.
     let (reason, consequence, why) = if spec.separates_from(&parent) {
         let why = "and the target has no foreign keys between databases: it will accept rows \
@@ -244,6 +245,7 @@ fn omission(
     Item::omitted("foreign key", name.trim_start(), reason, consequence)
         .with_parent(table)
         .with_note(note)
+        .lacking_table(is_absent)
 }
 
 /// Returns the parents of those of the `external` keys that the target does not get.

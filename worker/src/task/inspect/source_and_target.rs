@@ -35,7 +35,7 @@ use super::table_selection;
 use super::{added_tables, backup_base, group, inventory, lineage, restricted_objects};
 use crate::connector;
 use crate::databases::{self, NewDatabase};
-use crate::preflight::{self, hazard_notes, same_database, table_limit};
+use crate::preflight::{self, access_widening, hazard_notes, same_database, table_limit};
 use crate::runtime::work_unit_context::TaskContext;
 use crate::stored_tables::{inspect_target_fully, mapped_definitions};
 use crate::task::copy::transforming_reader;
@@ -55,7 +55,11 @@ pub(crate) async fn run(ctx: &TaskContext, slots: u32) -> Result<TaskResult> {
         // The rows are assessed even if a preflight check would refuse the migration.
         let migration = one_time_copy(spec);
         let seen = Box::pin(inspect_both(&*source, &*target, &migration)).await?;
-        let catalog = Box::pin(seen.build_catalog(&*source, spec, slots)).await?;
+        let checks = Box::pin(seen.run_checks(&*source, &*target, &migration)).await;
+        let mut catalog = Box::pin(seen.build_catalog(&*source, spec, slots)).await?;
+        preflight::record_items(&checks, &mut catalog);
+        let mut planned = PlannedCatalog::new(&migration, &mut catalog);
+        Box::pin(access_widening::review(&*source, &*target, &migration, &mut planned)).await;
         return upload(ctx, catalog).await;
     }
     let mut checks = Box::pin(group::require_checks(ctx)).await?;
@@ -63,7 +67,7 @@ pub(crate) async fn run(ctx: &TaskContext, slots: u32) -> Result<TaskResult> {
     Box::pin(create_missing_database(ctx, &*source)).await?;
     let mut catalog =
         Box::pin(inspect_and_check(ctx, (source, target), slots, &mut checks)).await?;
-    preflight::catalog_visibility::record(&checks, &mut catalog);
+    preflight::record_items(&checks, &mut catalog);
     catalog.findings.hazards.extend(group_hazards);
     catalog.notes.extend(preflight::warning_notes(&checks));
     Box::pin(group::record_unrelated_databases(ctx, &mut catalog)).await?;

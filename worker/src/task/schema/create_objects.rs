@@ -39,7 +39,8 @@ pub(crate) async fn run(ctx: &TaskContext) -> Result<TaskResult> {
         plan: Some(plan),
     };
     let mut rules = Vec::new();
-    if (spec.grants || spec.migrates_database_settings()) && !spec.target.is_archive() {
+    let keeps_owners = !plan.strategy.kept_owners.is_empty();
+    if (spec.grants || spec.migrates_database_settings() || keeps_owners) && !spec.target.is_archive() {
         rules = ctx
             .meter
             .timed(WaitOn::Source, access.read_migrated_rules())

@@ -89,7 +89,8 @@ async fn define(ctx: &TaskContext, mut work: DdlRequest) -> Result<TaskResult> {
         limits = ctx
             .meter
             .timed(WaitOn::Source, Box::pin(read_limits(ctx, &work)))
-            .await?;
+            .await?
+            .with_kept_owners(&plan.strategy.kept_owners);
     }
     ctx.meter
         .timed(WaitOn::Target, target.define_restricted(work, limits))

@@ -2,6 +2,7 @@
 //! changes.
 
 use async_trait::async_trait;
+use common::schema::object_owners::TargetAccounts;
 use common::base::error_code::Code;
 use common::base::id::{JobUid, PartitionNo, TableNo, TaskNo};
 use common::cdc::Checkpoint;
@@ -92,6 +93,11 @@ pub trait TargetConnector: Send + Sync {
     async fn sync_access(&self, request: AccessRequest) -> Result<Vec<AccessGap>> {
         let _ = request;
         Ok(Vec::new())
+    }
+
+    /// Lists the server's accounts. An engine without accounts has none.
+    async fn accounts(&self) -> Result<TargetAccounts> {
+        Ok(TargetAccounts::default())
     }
 
     /// Stores the source's locale in a backup, for the comparison before a restore.

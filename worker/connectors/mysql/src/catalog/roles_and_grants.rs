@@ -321,6 +321,10 @@ async fn read_accounts(session: &mut MysqlSession) -> Result<BTreeMap<String, Ac
     Ok(accounts)
 }
 
+pub(crate) async fn account_names(session: &mut MysqlSession) -> Result<BTreeSet<String>> {
+    Ok(read_accounts(session).await?.into_keys().collect())
+}
+
 async fn read_edges(session: &mut MysqlSession) -> Result<Vec<RoleEdge>> {
     let sql = if session.info.mariadb {
         "SELECT role, '', user, host, admin_option FROM mysql.roles_mapping"

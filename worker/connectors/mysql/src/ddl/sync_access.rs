@@ -1,19 +1,21 @@
 //! Gives the target the accounts and privileges of the source. These statements cannot be rolled
-//! back, so a rehearsal checks the privileges and plugins that they need instead.
+//! back, so a rehearsal only prepares them, and checks the privileges and plugins that they need.
 //!
 //! Only `CREATE USER` may create an account, because it alone sets the authentication.
 
 use std::collections::BTreeSet;
 
+use common::schema::object_owners::TargetAccounts;
 use common::base::error_code::ErrorClass;
 use common::schema::access_control::{AccessKind, AccessRule, pending_changes};
 use connector_base::api::access_control::{AccessGap, AccessMode, AccessRequest};
 use connector_base::{Result, Role};
 
-use crate::catalog::roles_and_grants::{AccountScope, granted_database, own_account, read_rules};
+use crate::catalog::roles_and_grants::{AccountScope, account_names, granted_database, own_account, read_rules};
 use crate::connection::privileges::Grants;
-use crate::connection::quote::quote_ident;
+use crate::connection::quote::{quote_ident, quote_string};
 use crate::connection::session::{MysqlHost, MysqlSession, SQL_MODE, SessionUse};
+use crate::error::SYNTAX_ERROR;
 
 const WRONG_VALUE_FOR_VARIABLE: u16 = 1231;
 
@@ -44,9 +46,41 @@ pub(crate) async fn sync_access(
         AccessMode::Compare => gaps = pending.iter().map(AccessGap::missing).collect(),
         AccessMode::Rehearse(_) => {
             gaps.extend(missing_plugins(&mut session, &pending).await?);
+            gaps.extend(unparsable_statements(&mut session, &pending).await?);
             gaps.extend(missing_privileges(&mut session, host, &pending, &own).await?);
         }
         AccessMode::Apply => gaps.extend(apply(&mut session, &pending, &request).await?),
+    }
+    Ok(gaps)
+}
+
+/// Implements `TargetConnector::accounts`. No object has an owner here.
+pub(crate) async fn read_target_accounts(host: &MysqlHost) -> Result<TargetAccounts> {
+    let mut session = host.open(Role::Target, SessionUse::Read).await?;
+    Ok(TargetAccounts {
+        existing: account_names(&mut session).await?,
+        ..TargetAccounts::default()
+    })
+}
+
+/// Returns a gap for each statement in the syntax of another product or version.
+async fn unparsable_statements(
+    session: &mut MysqlSession,
+    pending: &[AccessRule],
+) -> Result<Vec<AccessGap>> {
+    let mut gaps = Vec::new();
+    for rule in pending {
+        let prepare = format!("PREPARE rehearsed FROM {}", quote_string(&rule.grant));
+        match session.run(&prepare).await {
+            // The server's message would quote the password hash.
+            Err(failed) if failed.number == SYNTAX_ERROR => gaps.push(AccessGap {
+                what: format!("{}: the target does not know the source's syntax", rule.describe()),
+                fix: Some(format!("-- create {} on the target yourself, or omit --grants", rule.account)),
+                is_fatal: !rule.optional,
+            }),
+            Err(failed) if failed.error.class != ErrorClass::Permanent => return Err(failed.into()),
+            _ => {}
+        }
     }
     Ok(gaps)
 }

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use common::schema::inventory::{Consequence, Item, Reason};
 use common::base::error_code::{Code, ErrorClass};
 use common::plan::naming::shell_word;
 use common::plan::preflight_result::Check;
@@ -223,7 +224,10 @@ async fn check_definers(
         ))
 }
 
-/// Warns about objects that the job will create without their definers.
+/// The privileges on `*.*` with which an account reaches other databases or the server.
+const SERVER_PRIVILEGES: [&str; 7] = ["SELECT", "INSERT", "UPDATE", "DELETE", "FILE", "SUPER", "CREATE USER"];
+
+/// Names the objects that the job will create without their definers.
 pub(crate) async fn check_lost_definers(ctx: &mut MysqlCheckContext<'_>) -> Result<Option<Check>> {
     if ctx.request.objects.is_empty() {
         return Ok(None);
@@ -233,7 +237,7 @@ pub(crate) async fn check_lost_definers(ctx: &mut MysqlCheckContext<'_>) -> Resu
     let privileges = ["SUPER", "SET USER", "SET_USER_ID", "SET_ANY_DEFINER"];
     let may_assign = privileges.iter().any(|name| grants.on_server(name));
     let own = current_account(&mut ctx.session).await?;
-    let mut by_definer: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    let mut by_definer: BTreeMap<String, Vec<&SchemaObject>> = BTreeMap::new();
     for object in &missing {
         let sql = object.statements.last().map_or("", String::as_str);
         if let Some((account, _)) = parse_definer(sql)
@@ -243,15 +247,27 @@ pub(crate) async fn check_lost_definers(ctx: &mut MysqlCheckContext<'_>) -> Resu
             by_definer
                 .entry(account.to_owned())
                 .or_default()
-                .push(object.title());
+                .push(object);
         }
     }
     // The job creates the accounts before their objects.
     let creates_accounts = ctx.request.spec.grants;
-    let mut lost = Vec::new();
-    for (account, titles) in by_definer {
+    // An account without server-wide privileges can reach little more than the job's database.
+    let is_privileged = SERVER_PRIVILEGES.iter().any(|name| grants.on_server(name));
+    let (mut lost, mut items) = (Vec::new(), Vec::new());
+    for (account, objects) in by_definer {
         if !may_assign || !(creates_accounts || account_exists(&mut ctx.session, &account).await?) {
+            let titles = Vec::from_iter(objects.iter().map(|object| object.title()));
             lost.push(format!("{account} of {}", format_name_list(&titles)));
+            let raised = objects.iter().filter(|object| is_privileged && ["trigger", "event"].contains(&object.kind.as_str()));
+            items.extend(raised.map(|object| {
+                let kind = format!("definer of {}", object.kind);
+                Item::omitted(&kind, &object.name, Reason::MissingDependency, Consequence::Protection)
+                    .with_note(format!(
+                        "triggers and events of {account} would run as {own}, which has server-wide \
+                         privileges: create the definer on the target, or add --grants"
+                    ))
+            }));
         }
     }
     if lost.is_empty() {
@@ -268,7 +284,7 @@ pub(crate) async fn check_lost_definers(ctx: &mut MysqlCheckContext<'_>) -> Resu
              the tables, and these triggers and events run as the target user",
         )
         .fix("-- create the definers and grant the privileges in docs/setup/mysql-mariadb.md, or grant the callers access to the tables");
-    Ok(Some(check))
+    Ok(Some(check.with_items(items)))
 }
 
 fn required_privilege(kind: &str) -> Option<&'static str> {

@@ -273,6 +273,18 @@ impl DdlSession {
         outcome
     }
 
+    /// Enables row-level security on those existing `tables` that have it only on the source.
+    pub(super) async fn secure_existing_tables(&mut self, tables: &[TablePlan]) -> Result<(), PgError> {
+        let secured = tables.iter().filter(|table| self.privileges.limits.has_row_security(&table.source));
+        let sql = format!(
+            "SELECT format('ALTER TABLE %s ENABLE ROW LEVEL SECURITY', oid::regclass) FROM \
+             pg_catalog.pg_class WHERE NOT relrowsecurity AND oid = ANY ({})",
+            sql_builder::oid_array(secured.map(|table| &table.target), &self.schema)
+        );
+        let rows = self.session.rows(&sql).await?;
+        self.execute_each(&Vec::from_iter(rows.into_iter().flatten().flatten())).await
+    }
+
     async fn may_need_changes(&mut self, created: &[Created<'_>]) -> Result<bool, PgError> {
         let settings = &mut self.privileges;
         if settings.has_defaults.is_none() {
@@ -321,17 +333,17 @@ impl DdlSession {
             trusted_roles,
             ..
         } = &self.privileges;
-        let closed = AccessLimits::default();
-        let limits = match item {
-            Created::Object(created) if limits.withholds_all(created) => &closed,
-            _ => limits,
-        };
         let securable = match item {
             Created::Table(table) if object.starts_with("SEQUENCE ") => {
                 Securable::SequencesOf(table.source.full_name())
             }
             Created::Table(table) => Securable::Table(table.source.full_name()),
             _ => Securable::named(object),
+        };
+        let closed = AccessLimits::default();
+        let limits = match item {
+            Created::Object(created) if limits.withholds_all(created, &securable) => &closed,
+            _ => limits,
         };
         // Such a routine reveals only what its caller can read, and column defaults may call it.
         let stays_public = !limits.are_known()

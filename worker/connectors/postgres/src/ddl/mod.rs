@@ -296,7 +296,10 @@ async fn run_create_task(ddl: &mut DdlSession, work: &mut DdlRequest) -> Result<
     let mut to_create = Vec::from_iter(work.tables.iter());
     match work.spec.target_mode {
         TargetMode::Recreate => drop_existing::drop_for_recreate(ddl, work).await?,
-        TargetMode::Truncate => to_create = truncate_existing(ddl, &work.tables).await?,
+        TargetMode::Truncate => {
+            ddl.secure_existing_tables(&work.tables).await?;
+            to_create = truncate_existing(ddl, &work.tables).await?;
+        }
         TargetMode::RequireEmpty | TargetMode::Append => {}
     }
     create_objects::create_tables_and_dependencies(ddl, work, to_create).await

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 
+use common::schema::object_owners::TargetAccounts;
 use common::base::error_code::ErrorClass;
 use common::base::limits;
 use common::schema::SchemaObject;
@@ -21,7 +22,7 @@ use crate::catalog::roles_and_grants::{
 };
 use crate::catalog::table_queries::USER_SCHEMAS;
 use crate::connection::quote::{ident, quote_literal};
-use crate::connection::session::{PgEndpoint, PgPurpose};
+use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
 use crate::connection::version::Feature;
 use crate::ddl::initial_privileges::InitialPrivileges;
 use crate::error::UNIQUE_VIOLATION;
@@ -67,6 +68,36 @@ pub(crate) async fn sync_access(
     // Closing the session also rolls back a rehearsal.
     sync.ddl.session.close();
     outcome.map(|()| sync.gaps)
+}
+
+/// Implements `TargetConnector::accounts`.
+pub(crate) async fn read_accounts(host: &PgEndpoint) -> Result<TargetAccounts> {
+    let mut session = host.open(Role::Target, PgPurpose::Read).await?;
+    let sql = format!(
+        "SELECT quote_ident(rolname), (rolname = current_user)::text, (rolsuper OR rolbypassrls)::text, \
+         (pg_has_role(oid, 'USAGE') AND pg_has_role(oid, '{}'))::text FROM pg_catalog.pg_roles",
+        set_role_privilege(&session)
+    );
+    let mut accounts = TargetAccounts::default();
+    for row in session.rows(&sql).await? {
+        let role = text_column(&row, 0);
+        let [is_own, is_privileged, is_assignable] = [1, 2, 3].map(|at| text_column(&row, at) == "true");
+        if is_own {
+            (accounts.own, accounts.is_privileged) = (role.clone(), is_privileged);
+        }
+        accounts.assignable.extend(is_assignable.then(|| role.clone()));
+        accounts.existing.insert(role);
+    }
+    Ok(accounts)
+}
+
+/// Returns the argument of `pg_has_role` that tests for the right to `SET ROLE`.
+fn set_role_privilege(session: &PgSession) -> &'static str {
+    if session.server.has(Feature::MembershipOptions) {
+        "SET"
+    } else {
+        "MEMBER"
+    }
 }
 
 struct AccessSync {
@@ -167,11 +198,7 @@ impl AccessSync {
         let rules = rules.filter(|rule| rule.table.is_some() || !is_settled(rule));
         let rules = Vec::from_iter(rules.chain(&pending).filter(|rule| needs_membership(rule)));
         let owners = BTreeSet::from_iter(rules.iter().map(|rule| &rule.account));
-        let can_set = if self.ddl.session.server.has(Feature::MembershipOptions) {
-            "SET"
-        } else {
-            "MEMBER"
-        };
+        let can_set = set_role_privilege(&self.ddl.session);
         let joins = Vec::from_iter(owners.into_iter().map(|owner| {
             let mut owned = rules.iter().filter(|rule| rule.account == *owner);
             let grant = format!("GRANT {owner} TO {}", self.own_role);

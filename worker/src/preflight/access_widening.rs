@@ -1,0 +1,216 @@
+//! Finds the ways in which a job would give an account more access than it has on the source. Each is
+//! either prevented, by a decision that the plan records, or becomes an item for the acceptance gate.
+
+use std::collections::BTreeSet;
+
+use common::base::error_code::ErrorClass;
+use common::schema::access_changes::bare_name;
+use common::schema::table_index::TableIndex;
+use common::plan::Plan;
+use common::plan::preflight_result::{Check, CheckScope};
+use common::schema::SchemaObject;
+use common::schema::access_control::{AccessKind, AccessRule, PUBLIC};
+use common::schema::access_limits::{AccessLimits, Securable, is_security_definer};
+use common::schema::inventory::{Consequence, Item, Reason};
+use common::schema::object_owners::owner_dependent_objects;
+use common::spec::job::JobSpec;
+use connector_base::{Connector, Result, Role};
+
+use super::access_control::AccessMigration;
+use super::check_from_error;
+use super::target_exposure::{enforces_limits, fills_database};
+use crate::task::inspect::planned_catalog::PlannedCatalog;
+
+#[derive(Default)]
+struct Findings {
+    items: Vec<Item>,
+    kept_owners: BTreeSet<String>,
+    existing_accounts: BTreeSet<String>,
+}
+
+/// Records the findings in the catalog. Returns a failed check if they cannot be determined.
+pub(crate) async fn review(
+    source: &dyn Connector,
+    target: &dyn Connector,
+    spec: &JobSpec,
+    planned: &mut PlannedCatalog<'_>,
+) -> Option<Check> {
+    let catalog = planned.catalog();
+    let engine = catalog.source.engine;
+    let is_restricted = |object: &SchemaObject| {
+        is_security_definer(object) || object.kind == SchemaObject::ROW_SECURITY
+    };
+    if !fills_database(spec)
+        || engine != catalog.target.engine
+        || !(spec.grants || catalog.objects.iter().any(is_restricted))
+    {
+        return None;
+    }
+    let plan = planned.plan()?;
+    let access = AccessMigration {
+        source,
+        target,
+        engine,
+        spec,
+        plan: Some(&plan),
+    };
+    let found = match Box::pin(find(&access, &plan)).await {
+        Ok(found) => found,
+        Err(error) => return Some(check_from_error("grants", CheckScope::Both, &error)),
+    };
+    let findings = &mut planned.catalog_mut().findings;
+    findings.inventory.extend(found.items);
+    findings.kept_owners = found.kept_owners;
+    findings.existing_accounts = found.existing_accounts;
+    None
+}
+
+async fn find(access: &AccessMigration<'_>, plan: &Plan) -> Result<Findings> {
+    let (spec, mut found) = (access.spec, Findings::default());
+    let rules = match access.read_rules().await {
+        // Without the source's privileges, the target withholds all.
+        Err(error) if error.class == ErrorClass::Permanent && !spec.grants => Vec::new(),
+        rules => rules?,
+    };
+    if spec.grants && spec.source.is_archive() {
+        spare_existing_accounts(access, &rules, &mut found).await?;
+    }
+    if spec.grants && !spec.include.is_empty() {
+        found.items.extend(database_grants(access, plan, &rules).await?);
+    }
+    if !spec.grants && enforces_limits(access.target) {
+        keep_owners(access, plan, &rules, &mut found).await?;
+        found.items.extend(opened_routines(access, plan, rules).await?);
+    }
+    if spec.shares_tables() && enforces_limits(access.target) && !spec.target.is_assumed_empty() {
+        found.items.extend(unprotected_tables(access, plan).await?);
+    }
+    Ok(found)
+}
+
+fn lost_protection(kind: &str, name: &str, note: String) -> Item {
+    Item::omitted(kind, name, Reason::NotRequested, Consequence::Protection).with_note(note)
+}
+
+async fn keep_owners(
+    access: &AccessMigration<'_>,
+    plan: &Plan,
+    rules: &[AccessRule],
+    found: &mut Findings,
+) -> Result<()> {
+    let accounts = access.target.writable()?.accounts().await?;
+    for (object, owner) in owner_dependent_objects(&plan.objects, rules, &accounts) {
+        if accounts.assignable.contains(owner) {
+            found.kept_owners.insert(owner.to_owned());
+            continue;
+        }
+        let own = &accounts.own;
+        let note = format!(
+            "objects that run as {owner} would run as {own}: on the target, create {owner} and grant \
+             it to {own}, or add --grants"
+        );
+        let kind = format!("owner of {}", object.kind);
+        found.items.push(lost_protection(&kind, &object.name, note));
+    }
+    Ok(())
+}
+
+/// Returns an item for the public `SECURITY DEFINER` routines of a database that only the source has
+/// closed to `PUBLIC`.
+async fn opened_routines(
+    access: &AccessMigration<'_>,
+    plan: &Plan,
+    rules: Vec<AccessRule>,
+) -> Result<Option<Item>> {
+    let is_public = |rules: &[AccessRule], object: &str, privilege: &str| {
+        let limits = AccessLimits::from_named_rules(rules);
+        limits.allows(PUBLIC, &Securable::named(object), privilege, false)
+    };
+    let definers = plan.objects.iter().filter(|object| is_security_definer(object));
+    let definers = BTreeSet::from_iter(definers.map(|object| bare_name(&object.name)));
+    let has_public_definer = rules.iter().any(|rule| {
+        rule.account == PUBLIC
+            && rule.object.starts_with("ROUTINE ")
+            && definers.contains(&bare_name(&rule.object))
+    });
+    if !has_public_definer {
+        return Ok(None);
+    }
+    // The job's own rules omit the database if it selects tables.
+    let rules = access.source.access_rules(access.spec).await?;
+    let database = rules.iter().find(|rule| rule.object.starts_with("DATABASE "));
+    let Some(database) = database.filter(|rule| !is_public(&rules, &rule.object, "CONNECT")) else {
+        return Ok(None);
+    };
+    let is_open = access.spec.target.is_assumed_empty() || {
+        let existing = access.target.access_rules(access.spec).await?;
+        is_public(&existing, &database.object, "CONNECT")
+    };
+    let note = "every role could call the SECURITY DEFINER routines: revoke CONNECT on the target \
+                database from PUBLIC, or add --grants";
+    Ok(is_open.then(|| lost_protection("revocation of", "CONNECT", note.to_owned())))
+}
+
+/// Returns the shared tables that lack the source's row-level security. Enabling it without policies
+/// would stop their other users.
+async fn unprotected_tables(access: &AccessMigration<'_>, plan: &Plan) -> Result<Vec<Item>> {
+    let spec = access.spec;
+    let limits = |objects: &[SchemaObject]| AccessLimits::default().with_row_security(objects, spec);
+    let wanted = limits(&access.source.inspect(Role::Source, spec).await?.objects);
+    let target = access.target.inspect(Role::Source, spec).await?;
+    let (secured, existing) = (limits(&target.objects), TableIndex::new(&target.tables));
+    let open = plan.tables.iter().filter(|table| {
+        let stored = existing.get(&table.target.schema, &table.target.name);
+        wanted.has_row_security(&table.source)
+            && stored.is_some_and(|stored| !secured.has_row_security(stored))
+    });
+    let note = "appended rows would be visible to every user of a table: enable row-level security \
+                and create its policies on the target first";
+    let item = |name: String| lost_protection("row-level security of", &name, note.to_owned());
+    Ok(open.map(|table| item(table.source.full_name())).collect())
+}
+
+/// Withholds the rules of a backup that would change the server's existing accounts. They belong to
+/// other databases too, and may have lost access on purpose.
+async fn spare_existing_accounts(
+    access: &AccessMigration<'_>,
+    rules: &[AccessRule],
+    found: &mut Findings,
+) -> Result<()> {
+    let mut existing = access.target.writable()?.accounts().await?.existing;
+    let widening = Vec::from_iter(rules.iter().filter(|rule| rule.widens(&existing)).cloned());
+    existing.retain(|name| {
+        let mut rules = widening.iter();
+        rules.any(|rule| rule.granted_role().unwrap_or(&rule.account) == name)
+    });
+    for rule in access.missing(widening).await? {
+        let note = format!("a restore does not change existing roles; if this is still wanted, run {}", rule.grant);
+        let item = Item::omitted_definition("account change", &rule.grant, Reason::NotRequested);
+        found.items.push(item.with_note(note));
+    }
+    found.existing_accounts = existing;
+    Ok(())
+}
+
+/// Returns the new privileges on a whole MySQL database that has tables outside the job.
+async fn database_grants(
+    access: &AccessMigration<'_>,
+    plan: &Plan,
+    rules: &[AccessRule],
+) -> Result<Vec<Item>> {
+    let mut wide = rules.to_vec();
+    wide.retain(|rule| rule.kind == AccessKind::Privilege && rule.object.ends_with('*'));
+    if wide.is_empty() {
+        return Ok(Vec::new());
+    }
+    let own = BTreeSet::from_iter(plan.tables.iter().map(|table| table.target.full_name()));
+    let existing = access.target.inspect(Role::Target, access.spec).await?.tables;
+    if existing.iter().all(|table| own.contains(&table.full_name())) {
+        return Ok(Vec::new());
+    }
+    let item = |rule: AccessRule| {
+        let note = format!("{} would also cover the target's other tables", rule.grant);
+        lost_protection("limit on the access of", &rule.account, note)
+    };
+    Ok(access.missing(wide).await?.into_iter().map(item).collect())
+}
