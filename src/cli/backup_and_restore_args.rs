@@ -77,7 +77,7 @@ Examples:
   sterna restore s3://backups/shop mysql://me@db2/shop
   sterna restore file:///backups/shop postgres://me@db2/shop -t orders
   sterna restore s3://backups/shop sqlite:shop.db --backup 2026-12-18T170000Z-7f3a9c01
-  sterna restore s3://backups/shop mysql://me@db2/shop --to-time '2026-12-18 16:59'"
+  sterna restore s3://backups/shop mysql://me@db2/shop --to-time 2026-12-18T16:59:00Z"
 )]
 pub struct RestoreArgs {
     #[command(flatten)]
@@ -85,8 +85,8 @@ pub struct RestoreArgs {
     /// Restore this backup, as named by `sterna backup list` [default: the newest complete backup]
     #[arg(long, value_name = "BACKUP")]
     pub backup: Option<String>,
-    /// Restore to a point in time using incremental backups, such as 2026-12-18T17:00:00Z, or
-    /// '2026-12-18 17:00' in local time
+    /// Restore to a point in time using incremental backups, such as 2026-12-18T17:00:00Z or
+    /// '2026-12-18 18:00+01:00'; the offset is required
     #[arg(long, value_name = "TIME", conflicts_with = "to_position")]
     pub to_time: Option<String>,
     /// Restore up to a position in the source's change log, in the format that `sterna backup show`
@@ -155,7 +155,7 @@ position of the entry before it.
 
 Examples:
   sterna backup log s3://backups/shop --min-rows 1000
-  sterna backup log s3://backups/shop -t orders --from '2026-12-18 16:00'"
+  sterna backup log s3://backups/shop -t orders --from 2026-12-18T16:00:00Z"
 )]
 pub struct BackupLogArgs {
     /// URL of the archive
@@ -222,11 +222,10 @@ pub struct PruneArgs {
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
     #[arg(help_heading = heading::RETENTION)]
     pub keep_yearly: u32,
-    /// Keep all backups taken within this time of the newest one, such as 30d or 6months (6m is 6
-    /// minutes)
-    #[arg(long, value_name = "DURATION", value_parser = parse_keep_within)]
+    /// Keep all backups taken within this time of the newest one, such as 90min, 30d or 6months
+    #[arg(long, value_name = "DURATION", value_parser = parse_retention)]
     #[arg(help_heading = heading::RETENTION)]
-    pub keep_within: Option<KeepWithin>,
+    pub keep_within: Option<Duration>,
     /// Verify the checksums of every kept backup before removing any
     #[arg(long)]
     pub verify_all: bool,
@@ -234,25 +233,18 @@ pub struct PruneArgs {
     #[arg(short = 'n', long)]
     pub dry_run: bool,
     /// Remove an unfinished backup that has not been written to for this long
-    #[arg(long, value_name = "DURATION", default_value = ABANDONED_TEXT, value_parser = parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = ABANDONED_TEXT, value_parser = parse_retention)]
     pub unfinished_after: Duration,
 }
 
-/// The value of `--keep-within`.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct KeepWithin {
-    pub duration: Duration,
-    /// True if the duration uses the unit `m`, which means minutes here but months in restic.
-    pub is_ambiguous: bool,
-}
-
-fn parse_keep_within(text: &str) -> Result<KeepWithin, String> {
-    Ok(KeepWithin {
-        duration: parse_duration(text)?,
-        is_ambiguous: text
-            .split(|c: char| !c.is_alphabetic())
-            .any(|unit| unit == "m"),
-    })
+/// Parses a time after which backups are deleted. The unit `m` means minutes in other options, but
+/// months in restic and borg.
+fn parse_retention(text: &str) -> Result<Duration, String> {
+    let mut units = text.split(|letter: char| !letter.is_alphabetic());
+    if units.any(|unit| unit == "m") {
+        return Err("the unit `m` is ambiguous: write `min` or `months`".to_owned());
+    }
+    parse_duration(text)
 }
 
 #[cfg(test)]

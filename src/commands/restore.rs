@@ -44,26 +44,10 @@ fn restore_point(args: &RestoreArgs) -> Result<Option<RecoveryTarget>> {
     }
 }
 
-/// Parses the time given to `option`. A time without an offset is local.
+/// Parses the time given to `option`.
 pub fn parse_time_option(option: &str, text: &str) -> Result<ArchiveTimestamp> {
-    let time = archive::parse_recovery_time(text, &local_time_zone());
+    let time = archive::parse_recovery_time(text);
     time.map_err(|why| Failure::new(Code::Usage, format!("{option}: {why}")))
-}
-
-/// Returns the name of the local time zone, or an empty string if it cannot be determined.
-fn local_time_zone() -> String {
-    if let Ok(zone) = std::env::var("TZ") {
-        let zone = zone.trim_start_matches(':');
-        return if zone.is_empty() { "UTC" } else { zone }.to_owned();
-    }
-    match std::fs::canonicalize("/etc/localtime") {
-        Ok(rules) => {
-            let rules = rules.display().to_string();
-            let zone = rules.split_once("/zoneinfo/").map(|(_, zone)| zone);
-            zone.unwrap_or_default().to_owned()
-        }
-        Err(_) => "UTC".to_owned(),
-    }
 }
 
 /// Returns the URL of the backup `name` within the archive at `url`.

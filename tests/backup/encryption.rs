@@ -49,6 +49,12 @@ async fn restore_requires_the_secret_key() {
         }
     }
     assert!(sealed_files >= 3, "two tables and the schema");
+    let plain = ["backup", "create", &fixture.source, &fixture.archive];
+    let plain = fixture.sterna_json(&plain).run().await;
+    assert!(
+        plain.code == 4 && plain.to_string().contains("ST5004"),
+        "{plain}"
+    );
     let copy = format!("sqlite:{}", fixture.dir.file("copy.db"));
     let without = fixture
         .sterna_json(&["restore", &fixture.archive, &copy])

@@ -38,6 +38,14 @@ async fn retention_applies_per_source_and_selection() {
     let foreign = fixture.back_up_on(4, &format!("sqlite:{other}"), &[]).await;
     let last = ["--keep-last", "1"];
     assert_eq!(fixture.prune(&last).await, [expired]);
+    let copy = format!("sqlite:{}", fixture.dir.file("copy.db"));
+    let restore = || fixture.sterna_json(&["restore", &fixture.archive, &copy]);
+    let guessed = restore().run().await;
+    assert!(
+        guessed.code == 8 && guessed.stderr.contains("ST5005"),
+        "{guessed}"
+    );
+    restore().args(&["--backup", &complete]).ok().await;
 
     // Backups that record no scope are displaced only by one that has all of their tables.
     std::fs::remove_dir_all(fixture.dir.file(&format!("archive/{foreign}"))).expect("removed");
@@ -84,11 +92,11 @@ async fn restore_takes_the_latest_backup_that_has_the_requested_tables() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn keep_within_warns_that_m_means_minutes() {
+async fn keep_within_refuses_the_unit_m() {
     let fixture = BackupFixture::new().await;
     let older = fixture.back_up_on(1, &fixture.source, &[]).await;
     fixture.back_up_on(2, &fixture.source, &[]).await;
-    for (within, warns) in [
+    for (within, is_refused) in [
         ("6m", true),
         ("1y6m", true),
         ("6min", false),
@@ -102,8 +110,8 @@ async fn keep_within_warns_that_m_means_minutes() {
             "--keep-within",
             within,
         ];
-        let pruned = fixture.sterna(&prune).ok().await;
-        assert_eq!(pruned.stderr.contains("minutes"), warns, "{pruned}");
+        let pruned = fixture.sterna(&prune).run().await;
+        assert_eq!(pruned.code, if is_refused { 2 } else { 0 }, "{pruned}");
     }
     assert!(
         fixture
@@ -111,5 +119,25 @@ async fn keep_within_warns_that_m_means_minutes() {
             .await
             .is_empty()
     );
-    assert_eq!(fixture.prune(&["--keep-within", "6m"]).await, [older]);
+    assert_eq!(fixture.prune(&["--keep-within", "6min"]).await, [older]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_with_a_wrong_clock_does_not_stay_the_latest() {
+    let fixture = BackupFixture::new().await;
+    let ahead = fixture.back_up_on(9, &fixture.source, &[]).await;
+    edit_manifest(&fixture, &ahead, |manifest| {
+        for key in ["began", "ended", "rank"] {
+            manifest[key] = "2099-01-01T00:00:00Z".into();
+        }
+    });
+    sqlite_exec(&fixture.dir.file("shop.db"), "DELETE FROM items").await;
+    fixture.back_up_on(1, &fixture.source, &[]).await;
+    let copy = format!("sqlite:{}", fixture.dir.file("copy.db"));
+    fixture
+        .sterna_json(&["restore", &fixture.archive, &copy])
+        .ok()
+        .await;
+    assert_equal(&fixture.source, &copy).await;
+    assert_eq!(fixture.prune(&["--keep-last", "1"]).await, [ahead]);
 }

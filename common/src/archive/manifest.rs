@@ -59,6 +59,11 @@ pub struct Manifest {
     /// read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub until: Option<ArchiveTimestamp>,
+    /// The backup's place in the order of its archive. It is about the time of the backup's data, but
+    /// exceeds the rank of every backup known to have earlier data, whatever the clocks showed.
+    /// Without it, [`Manifest::until`] gives the order.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rank: Option<ArchiveTimestamp>,
     pub schema: StoredObject,
     pub tables: Vec<ManifestTable>,
     /// For an incremental backup, the files that list the source transactions to which its changes
@@ -429,6 +434,7 @@ mod tests {
                 text: "bin.000003:4711".to_owned(),
             }),
             until: None,
+            rank: None,
             schema: StoredObject::of("schema.json", b"{}"),
             tables: vec![ManifestTable {
                 name: "orders \"a\"\nb".to_owned(),

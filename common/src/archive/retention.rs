@@ -38,13 +38,13 @@ pub struct RetentionCandidate {
 }
 
 /// Returns the names of the backups to keep, each with its reasons. All others may be deleted.
-/// Periods are in UTC.
+/// `candidates` are ordered by their data, oldest first. Their times only assign them to periods, in
+/// UTC.
 pub fn select_retained(
     candidates: &[RetentionCandidate],
     keep: &RetentionPolicy,
 ) -> BTreeMap<String, Vec<String>> {
-    let mut newest_first: Vec<&RetentionCandidate> = candidates.iter().collect();
-    newest_first.sort_by(|a, b| (b.at, &b.name).cmp(&(a.at, &a.name)));
+    let newest_first = Vec::from_iter(candidates.iter().rev());
     let mut retained: BTreeMap<String, Vec<String>> = BTreeMap::new();
     let mut retain = |name: &str, why: &str| {
         let reasons = retained.entry(name.to_owned()).or_default();

@@ -84,10 +84,10 @@ async fn age_failure(
     let checked = checked
         .iter()
         .filter_map(|backup| complete.get(backup.name.as_str()));
-    let points = checked
+    let latest = checked
         .filter(|backup| !backup.has_outdated_tables)
-        .map(|backup| backup.until);
-    let latest = points.max().unwrap_or_default();
+        .max_by_key(|backup| backup.order());
+    let latest = latest.map(|backup| backup.until).unwrap_or_default();
     let age = Duration::from_millis(backup_catalog::current_time().0.since(latest.0));
     let what = format!(
         "the latest restorable point, {latest}, is {} old, which exceeds --max-age",

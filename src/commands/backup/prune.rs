@@ -23,8 +23,8 @@ use super::retention::{BackupInventory, RetentionReasons};
 use crate::cli::{GlobalArgs, OutputFormat, PruneArgs};
 use crate::cluster_client::ClusterClient;
 use crate::embedded::state_dir;
+use crate::output;
 use crate::output::error::Result;
-use crate::output::{self, confirmation};
 
 /// Time for which the marker of an abandoned backup is kept, in case its job still tries to resume.
 const ABANDONED_MARKER_TTL: Duration = Duration::from_secs(30 * 86_400);
@@ -87,7 +87,6 @@ pub async fn run(args: PruneArgs, global: &GlobalArgs) -> Result<u8> {
             find_strays(&archive, decision, now, args.unfinished_after).await?;
         }
     }
-    confirm_minutes(&args, &decided).await?;
     if !args.dry_run {
         // Process the newest backup first. Newly abandoned backups keep their marker.
         for decision in decided.iter_mut().rev() {
@@ -98,32 +97,8 @@ pub async fn run(args: PruneArgs, global: &GlobalArgs) -> Result<u8> {
     Ok(0)
 }
 
-/// Warns that `6m` means minutes, and asks at a terminal before that removes a backup.
-async fn confirm_minutes(args: &PruneArgs, decided: &[PruneDecision]) -> Result<()> {
-    let Some(within) = args.keep_within.filter(|within| within.is_ambiguous) else {
-        return Ok(());
-    };
-    let warning = format!(
-        "warning: --keep-within keeps {}: `m` means minutes, not months. Write `months` or `min` to be explicit",
-        output::plural(within.duration.as_secs() / 60, "minute")
-    );
-    output::print_note(false, &warning);
-    let removed = decided
-        .iter()
-        .filter(|one| one.action == PruneAction::Delete)
-        .count();
-    if args.dry_run || removed == 0 {
-        return Ok(());
-    }
-    confirmation::ask_confirmation(&format!(
-        "Remove {removed} of {} backups? Type yes:",
-        decided.len()
-    ))
-    .await
-}
-
 fn retention_rules(args: &PruneArgs) -> RetentionPolicy {
-    let within = args.keep_within.unwrap_or_default().duration.as_millis();
+    let within = args.keep_within.unwrap_or_default().as_millis();
     RetentionPolicy {
         last: args.keep_last,
         hourly: args.keep_hourly,
@@ -418,6 +393,7 @@ mod tests {
             began: ArchiveTimestamp::default(),
             ended: ArchiveTimestamp::default(),
             until: ArchiveTimestamp::default(),
+            rank: ArchiveTimestamp::default(),
             source: BackupSource {
                 engine: Engine::Sqlite,
                 version: "3".to_owned(),
@@ -480,7 +456,7 @@ mod tests {
     fn backup_with_latest_changes_is_kept_regardless_of_start_time() {
         let mut found = [full_backup(1), full_backup(2), full_backup(3)];
         if let BackupState::Whole(summary) = &mut found[1].state {
-            summary.until = ArchiveTimestamp(Millis(7));
+            summary.rank = ArchiveTimestamp(Millis(7));
         }
         let last = RetentionPolicy {
             last: 1,
@@ -492,7 +468,7 @@ mod tests {
             [
                 PruneAction::Delete,
                 PruneAction::Retain,
-                PruneAction::Retain
+                PruneAction::Delete
             ]
         );
     }

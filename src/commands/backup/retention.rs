@@ -126,7 +126,7 @@ impl<'a> BackupInventory<'a> {
                 let why = if self.is_intact(name) {
                     counted.remove(name)
                 } else {
-                    let is_replaced = rivals.last().is_some_and(|last| *last > name);
+                    let is_replaced = rivals.last().is_some_and(|last| self.is_newer(last, name));
                     (unexpired.remove(name).is_some() || !is_replaced).then(|| {
                         vec!["damaged; does not count towards a retention rule".to_owned()]
                     })
@@ -161,12 +161,13 @@ impl<'a> BackupInventory<'a> {
             .clone()
             .map(|(name, summary)| RetentionCandidate {
                 name: name.to_owned(),
-                at: retention_time(name, summary),
+                // A time in the future would make all other backups seem old.
+                at: retention_time(name, summary).min(backup_catalog::current_time().0),
                 parent: summary.parent.clone(),
             })
             .collect();
         let mut reasons = select_retained(&candidates, keep);
-        // Rules use the start time, but a backup may have ended after one that started later.
+        // An incremental backup without a rank can be dated up to a second before its parent.
         if let Some(newest) = backup_catalog::latest_backup(backups)
             && !reasons.contains_key(newest)
         {
@@ -188,7 +189,7 @@ impl<'a> BackupInventory<'a> {
                 .into_iter()
                 .filter(|name| !reasons.contains_key(*name))
             {
-                replacements.extend(retained.iter().find(|name| **name > removed));
+                replacements.extend(retained.iter().find(|name| self.is_newer(name, removed)));
                 replacements.extend(retained.last());
                 if all {
                     replacements.extend(&retained);
@@ -229,7 +230,13 @@ impl<'a> BackupInventory<'a> {
                 }
             }
         };
-        self.finished.keys().copied().filter(covers).collect()
+        let mut names = Vec::from_iter(self.finished.keys().copied().filter(covers));
+        names.sort_by_key(|name| self.finished[name].order());
+        names
+    }
+
+    fn is_newer(&self, name: &str, other: &str) -> bool {
+        (self.finished[name].order(), name) > (self.finished[other].order(), other)
     }
 
     /// Returns the backup and its ancestors, up to the first missing one. A cycle is cut off.
@@ -248,7 +255,7 @@ impl<'a> BackupInventory<'a> {
     }
 }
 
-/// Returns the time by which the rules rank a backup. The last backup of a chain is taken after the
+/// Returns the time by which the rules date a backup. The last backup of a chain is taken after the
 /// next chain's full backup, but holds the changes before it.
 fn retention_time(name: &str, summary: &BackupSummary) -> Millis {
     match summary.superseded_by.as_deref().and_then(backup_start_time) {

@@ -82,7 +82,9 @@ async fn chain_restores_to_a_point_in_time() {
     let time = humantime::format_rfc3339_millis(SystemTime::now()).to_string();
     source.exec(AFTER_RESTORE_POINT).await;
     back_up(&lab, &source, &archive, &["--since", "latest"]).await;
-    let early = restore(&lab, &archive, &target, "2020-01-01").run().await;
+    let early = restore(&lab, &archive, &target, "2020-01-01T00:00:00Z")
+        .run()
+        .await;
     let expected = "can be restored to any point from";
     assert!(
         early.code == 6 && early.stderr.contains(expected),

@@ -129,7 +129,13 @@ async fn tables_outside_the_change_log_do_not_end_a_schedule() {
     source.exec(&["UPDATE cache SET n = 2"]).await;
     chain.create(HOURLY).ok().await;
     assert_eq!(dump(&chain.restore(&[]).await.1), dump(source));
-    let (restore, restored) = chain.restore(&["--to-time", &moment]).await;
+    let (refused, _) = chain.restore(&["--to-time", &moment]).await;
+    assert!(
+        refused.code != 0 && refused.stderr.contains("ST2011"),
+        "{refused}"
+    );
+    let accepted = ["--to-time", &moment, "--accept", "changed-results:*cache"];
+    let (restore, restored) = chain.restore(&accepted).await;
     assert!(restore.to_string().contains("does not cover"), "{restore}");
     assert_eq!(dump(&restored), expected);
 
@@ -165,7 +171,8 @@ async fn deferred_tables_are_restored_with_foreign_keys_and_after_set_logged() {
         assert_eq!(dump(&chain.restore(&[]).await.1), dump(source), "{change}");
     }
     // The copy of the child is older than the deletion of its parent.
-    let (restore, restored) = chain.restore(&["--to-time", &moment]).await;
+    let accepted = ["--to-time", &moment, "--accept", "changed-results:*cache"];
+    let (restore, restored) = chain.restore(&accepted).await;
     restore.expect_ok();
     let is_valid = "SELECT convalidated FROM pg_constraint WHERE contype = 'f'";
     assert_eq!(restored.query_bool(is_valid).await, Ok(false));

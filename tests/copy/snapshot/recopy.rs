@@ -243,11 +243,22 @@ async fn a_changed_myisam_table_is_not_reported_as_part_of_the_snapshot() {
     let bank = Bank::open(&lab, Kind::Mariadb).await.expect("available");
     bank.db.exec(&["ALTER TABLE account ENGINE = MyISAM"]).await;
     let backup = bank.command(&lab, BACKUP, &format!("file://{}", lab.dir.file("archive")));
+    let backup = backup.args(&["--snapshot", "--allow-changing-source"]);
     let json = change_midway(&bank, backup, &["UPDATE account SET balance = 1"])
         .await
         .json();
     let proofs = [0, 1].map(|table| json["tables"][table]["proof"].clone());
     assert_eq!(proofs, ["as_copied", "snapshot"], "{json}");
+
+    // Without that option, the backup fails and starts over.
+    let archive = format!("file://{}", lab.dir.file("strict"));
+    let backup = bank.command(&lab, BACKUP, &archive);
+    change_midway(&bank, backup, &["UPDATE account SET balance = 3"]).await;
+    let is_current = "SELECT min(balance) = 3 FROM account";
+    assert_eq!(
+        restore(&lab, &archive).await.query_bool(is_current).await,
+        Ok(true)
+    );
 
     // InnoDB's change marker does not move either.
     let copy = lab.database(Kind::Sqlite, "strict").await;
@@ -259,6 +270,24 @@ async fn a_changed_myisam_table_is_not_reported_as_part_of_the_snapshot() {
     assert!(
         strict.code == 1 && strict.to_string().contains("ST2005"),
         "{strict}"
+    );
+}
+
+/// With a binlog, a snapshot keeps its metadata locks, and `LOCK TABLES` would cost a new one.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_aria_table_can_be_locked_during_a_backup() {
+    let lab = TestEnv::new(&[]).await.expect("available");
+    let bank = Bank::open_with(&lab, Kind::Mariadb, &[])
+        .await
+        .expect("available");
+    bank.db.exec(&["ALTER TABLE account ENGINE = Aria"]).await;
+    let archive = format!("file://{}", lab.dir.file("archive"));
+    let write = "LOCK TABLES account WRITE; UPDATE account SET balance = 1; UNLOCK TABLES";
+    change_midway(&bank, bank.command(&lab, BACKUP, &archive), &[write]).await;
+    let is_current = "SELECT min(balance) = 1 FROM account";
+    assert_eq!(
+        restore(&lab, &archive).await.query_bool(is_current).await,
+        Ok(true)
     );
 }
 

@@ -61,6 +61,7 @@ async fn write_backup(archive: &StoreFolder, day: u64) -> (StoreFolder, Manifest
         from: None,
         to: None,
         until: None,
+        rank: None,
         schema,
         tables: vec![ManifestTable {
             name: "orders".to_owned(),

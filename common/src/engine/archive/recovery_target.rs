@@ -5,10 +5,8 @@
 use std::fmt;
 
 use jiff::Timestamp;
-use jiff::tz::TimeZoneDatabase;
 
 use crate::archive::ArchiveTimestamp;
-use crate::base::id::Millis;
 use crate::engine::url_encoding::{decode_component, encode_component};
 
 const TIME_OPTION: &str = "to-time";
@@ -32,6 +30,15 @@ impl RecoveryTarget {
             RecoveryTarget::Position(position) => (POSITION_OPTION, position.clone()),
         };
         format!("{url}{separator}{name}={}", encode_component(&value))
+    }
+
+    /// Returns whether `url` has a recovery time that [`parse_recovery_time`] refuses. Stored jobs can
+    /// have one, which [`RecoveryTarget::take_from`] reads as UTC.
+    pub(crate) fn has_ambiguous_time(url: &str) -> bool {
+        let options = url.split(['?', '&']).skip(1);
+        options
+            .filter_map(|option| option.strip_prefix(TIME_OPTION)?.strip_prefix('='))
+            .any(|time| parse_recovery_time(&decode_component(time)).is_err())
     }
 
     /// Splits `url` into the URL without a recovery target and the target, if any.
@@ -75,22 +82,16 @@ impl fmt::Display for RecoveryTarget {
     }
 }
 
-/// Parses an RFC 3339 timestamp, or a local time in `zone` if the text has no offset.
-pub fn parse_recovery_time(text: &str, zone: &str) -> Result<ArchiveTimestamp, String> {
-    let exact = text.replacen(' ', "T", 1).parse::<Timestamp>();
-    let at = match exact {
-        Ok(at) => at,
-        Err(_) if text.ends_with('Z') || text.ends_with(" UTC") => return text.parse(),
-        Err(_) => {
-            let clocks = text.parse::<ArchiveTimestamp>()?.utc();
-            let unknown = |_| format!("{text:?} needs a time zone, as in 2026-12-18T17:00:00Z");
-            let zone = TimeZoneDatabase::bundled().get(zone).map_err(unknown)?;
-            zone.to_timestamp(clocks).map_err(unknown)?
-        }
-    };
-    let ms = u64::try_from(at.as_millisecond());
-    let ms = ms.map_err(|_| format!("{text:?} is before 1970"))?;
-    Ok(ArchiveTimestamp(Millis(ms)))
+/// Parses a time that names its offset. Without one, it could be local time, UTC or the server's time.
+pub fn parse_recovery_time(text: &str) -> Result<ArchiveTimestamp, String> {
+    let time = text.parse()?;
+    let has_offset = text.replacen(' ', "T", 1).parse::<Timestamp>().is_ok();
+    if has_offset || text.ends_with('Z') || text.ends_with(" UTC") {
+        return Ok(time);
+    }
+    Err(format!(
+        "{text:?} has no time zone: write {time} for UTC, or append an offset such as +02:00"
+    ))
 }
 
 /// A plan's reference to a backup: `NAME` for all of it, or `NAME@12@2026-12-18T17:00:00.000Z` for
@@ -179,19 +180,24 @@ mod tests {
     }
 
     #[test]
-    fn times_without_offset_use_the_given_zone() {
+    fn recovery_times_need_an_offset() {
         for (text, expected) in [
-            ("2026-12-18T17:00:00Z", "2026-12-18T17:00:00.000Z"),
-            ("2026-12-18 17:00Z", "2026-12-18T17:00:00.000Z"),
-            ("2026-12-18T17:00:00.5+02:00", "2026-12-18T15:00:00.500Z"),
-            ("2026-12-18 17:00", "2026-12-18T16:00:00.000Z"),
-            ("2026-07-18", "2026-07-17T22:00:00.000Z"),
+            ("2026-12-18T17:00:00Z", Some("2026-12-18T17:00:00.000Z")),
+            ("2026-12-18 17:00Z", Some("2026-12-18T17:00:00.000Z")),
+            ("2026-12-18 17:00 UTC", Some("2026-12-18T17:00:00.000Z")),
+            (
+                "2026-12-18T17:00:00.5+02:00",
+                Some("2026-12-18T15:00:00.500Z"),
+            ),
+            ("2026-12-18 17:00", None),
+            ("2026-07-18", None),
+            ("17:00", None),
         ] {
-            let read = parse_recovery_time(text, "Europe/Berlin").map(|time| time.to_string());
-            assert_eq!(read.as_deref(), Ok(expected), "{text}");
+            let read = parse_recovery_time(text).ok().map(|time| time.to_string());
+            assert_eq!(read.as_deref(), expected, "{text}");
+            let url = format!("file:///a?age=k&to-time={}", encode_component(text));
+            assert_eq!(RecoveryTarget::has_ambiguous_time(&url), expected.is_none());
         }
-        assert!(parse_recovery_time("17:00", "UTC").is_err());
-        assert!(parse_recovery_time("2026-12-18 17:00", "Nowhere").is_err());
     }
 
     #[test]

@@ -207,7 +207,7 @@ impl ArchiveConnector {
             return Err(Error::permanent(Code::TargetRejected, what));
         }
         self.bucket.reach(Role::Target).await?;
-        parent_validation::check_database(&self.bucket, &spec.source.url).await?;
+        parent_validation::check_archive(&self.bucket, &spec.source.url).await?;
         let facts = EndpointFacts {
             engine: self.engine,
             version: self.version.clone(),
@@ -371,6 +371,7 @@ impl ArchiveConnector {
             parent: base.map(|base| base.backup.clone()),
             copy: base.and_then(|base| base.copy.clone()),
             superseded_by: base.and_then(|base| base.superseded_by.clone()),
+            follows: Box::pin(backup_catalog::highest_rank(&self.bucket)).await?,
             database: archive::url_database_name(&work.spec.source.url),
             scope: Some(work.spec.backup_scope()),
         };

@@ -19,7 +19,7 @@ use connector_base::api::extension_data::OBJECT_KIND;
 use connector_base::shared::fault_injection;
 use connector_base::{Error, ResolveRequest, Result};
 
-use super::backup_catalog::{self, current_time};
+use super::backup_catalog::{self, BackupSummary, current_time};
 use super::two_phase_commit_records::{
     ACCOUNTS_PATH, BackupJobRecords, BackupStartRecord, JOB_RECORDS_PREFIX, LOCALE_PATH,
     PLAIN_OBJECTS_PATH, PartitionFilesRecord, SCHEMA_OBJECTS_PATH,
@@ -75,7 +75,7 @@ pub(crate) async fn finalize_backup(
     }
     let manifest = match finished {
         Some(manifest) => manifest,
-        None => complete_backup(&records, work, notes).await?,
+        None => complete_backup(archive, &records, work, notes).await?,
     };
     fault_injection::point(Fault::ResolveBeforeForget).await?;
     unless_denied(delete_orphan_files(&folder, &manifest).await)?;
@@ -106,13 +106,20 @@ async fn end_open_epochs(records: &BackupJobRecords, work: &ResolveRequest) -> R
 /// Builds and publishes the manifest. Returns the stored manifest, which another worker may have
 /// published first.
 async fn complete_backup(
+    archive: &StoreFolder,
     records: &BackupJobRecords,
     work: &ResolveRequest,
     notes: &Notes,
 ) -> Result<Manifest> {
     match build_manifest(records, work, &notes.items).await {
-        Ok(mut manifest) => {
+        Ok((mut manifest, follows)) => {
             manifest.notes.extend_from_slice(notes);
+            let found = Box::pin(backup_catalog::list_backups(archive)).await?;
+            manifest.rank = Some(backup_catalog::rank_among(
+                &backup_catalog::complete_backups(&found),
+                &BackupSummary::of(&manifest),
+                follows,
+            ));
             backup_catalog::publish_manifest(&records.0, &manifest).await
         }
         // Another worker may have published the manifest and deleted the job records concurrently.
@@ -329,11 +336,12 @@ async fn write_schema(
     Ok((records.0.write(&path, text.into()).await?, format, notes))
 }
 
+/// Returns the manifest without a rank, and the rank that it must exceed.
 async fn build_manifest(
     records: &BackupJobRecords,
     work: &ResolveRequest,
     omitted: &[Item],
-) -> Result<Manifest> {
+) -> Result<(Manifest, Option<ArchiveTimestamp>)> {
     let Some(start) = records.start_record().await? else {
         return Err(missing_record_error(records, "job/open"));
     };
@@ -359,9 +367,7 @@ async fn build_manifest(
     let until = checkpoint
         .as_ref()
         .and_then(|checkpoint| covered_until(kind, checkpoint));
-    let (identity, to) = checkpoint.map_or((None, None), |checkpoint| {
-        (checkpoint.identity, Some(checkpoint.position))
-    });
+    let (identity, to) = checkpoint.map(|end| (end.identity, end.position)).unzip();
     let mut manifest = Manifest {
         format: format.unwrap_or(kind.format()),
         sterna: env!("CARGO_PKG_VERSION").to_owned(),
@@ -373,13 +379,14 @@ async fn build_manifest(
         source: BackupSource {
             engine: schema.engine,
             version: schema.version.clone(),
-            identity,
+            identity: identity.flatten(),
             database: start.database,
             scope: start.scope,
         },
         from: None,
         to,
         until,
+        rank: None,
         schema: stored,
         tables: tables.collect(),
         transactions,
@@ -390,11 +397,11 @@ async fn build_manifest(
     let other_files = Box::pin(files_outside_tables(records, &schema)).await?;
     if !other_files.is_empty() {
         manifest.transactions.extend(other_files);
-
         manifest.format = archive::IN_PLACE_FORMAT;
     }
     manifest.format = manifest.required_format();
-    parent_validation::link_to_parent(&records.0, manifest).await
+    let manifest = parent_validation::link_to_parent(&records.0, manifest).await?;
+    Ok((manifest, start.follows))
 }
 
 /// Returns the files of large objects and extension tables.
@@ -469,6 +476,7 @@ mod tests {
             from: None,
             to: None,
             until: None,
+            rank: None,
             schema,
             tables: vec![archive::ManifestTable {
                 name: "t".to_owned(),
@@ -514,6 +522,7 @@ mod tests {
         let text = Bytes::from(backup_schema.to_json().expect("a text"));
         let schema = folder.write("job/schema-1.json", text).await;
         let start = BackupStartRecord {
+            follows: None,
             copy: None,
             superseded_by: None,
             schema: schema.expect("written"),
@@ -567,6 +576,7 @@ mod tests {
         let text = Bytes::from(backup_schema.to_json().expect("a text"));
         let schema = folder.write("job/schema-1.json", text).await;
         let start = BackupStartRecord {
+            follows: None,
             copy: None,
             superseded_by: None,
             schema: schema.expect("written"),
@@ -672,6 +682,7 @@ mod tests {
             .expect("whole");
         let records = BackupJobRecords(folder.clone());
         let start = BackupStartRecord {
+            follows: None,
             copy: None,
             superseded_by: None,
             schema: folder
@@ -686,7 +697,7 @@ mod tests {
         records.record_start(&start).await.expect("noted");
 
         // A stale worker that reads the leftover records receives the published manifest.
-        let late = complete_backup(&records, &work(), &Notes::default())
+        let late = complete_backup(&archive, &records, &work(), &Notes::default())
             .await
             .expect("the backup is complete");
         assert_eq!(late, published);

@@ -67,6 +67,9 @@ pub(crate) struct BackupStartRecord {
     pub copy: Option<Box<TableCopy>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub superseded_by: Option<String>,
+    /// The highest rank of the backups that were complete at the start.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub follows: Option<ArchiveTimestamp>,
 }
 
 /// The data files and row digest that one epoch wrote for a partition.

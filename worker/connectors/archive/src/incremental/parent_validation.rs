@@ -18,6 +18,7 @@ use connector_base::{Error, Result};
 use super::net_changes::ArchivedRowIdentity;
 use crate::backup::two_phase_commit_records::BackupJobRecords;
 use crate::backup::{backup_catalog, change_staging_applier};
+use crate::store::encryption::ENCRYPTED_SUFFIX;
 use crate::store::object_operations::StoreFolder;
 use crate::store::schema_file::{ArchivedTable, BackupSchema};
 use crate::store::schema_timeline::SchemaTimeline;
@@ -31,13 +32,20 @@ pub(super) fn open_archive(endpoint: &Endpoint, secrets: &Secrets) -> Result<Sto
     StoreFolder::open(&location, secrets)
 }
 
-/// Fails if the archive holds backups of a different database. Mixing databases would make the
-/// latest backup, point-in-time restores and `prune` ambiguous.
-pub(crate) async fn check_database(archive: &StoreFolder, source: &str) -> Result<()> {
-    let (Some(database), Some(other)) = (
-        archive::url_database_name(source),
-        backup_catalog::source_database(archive).await?,
-    ) else {
+/// Fails if a backup of `source` would add plaintext to an encrypted archive, or mix two databases.
+pub(crate) async fn check_archive(archive: &StoreFolder, source: &str) -> Result<()> {
+    let Some(last) = backup_catalog::last_manifest(archive).await? else {
+        return Ok(());
+    };
+    if last.schema.path.ends_with(ENCRYPTED_SUFFIX) && !archive.has_key() {
+        let what = format!(
+            "archive {} is encrypted, but its URL has no key, so this backup would be stored as plaintext",
+            archive.url()
+        );
+        return Err(Error::permanent(Code::ArchiveKey, what));
+    }
+    let (Some(database), Some(other)) = (archive::url_database_name(source), last.source.database)
+    else {
         return Ok(());
     };
     if database == other {
@@ -100,7 +108,7 @@ pub(crate) async fn link_to_parent(
     if let Some(name) = &manifest.superseded_by
         && let Some(full) = backup_catalog::find_manifest(&folder.beside(name)).await?
     {
-        // The full backup must remain the latest one, which the next incremental backup continues.
+        // Versions that ignore ranks must also take the full backup for the latest one.
         let before_full = ArchiveTimestamp(Millis(full.until().0.0.saturating_sub(1)));
         manifest.until = Some(manifest.until().min(before_full));
     }
@@ -122,9 +130,9 @@ pub(crate) fn copies_folder(archive: &StoreFolder, parent: &str) -> StoreFolder 
 pub async fn find_table_copy(archive: &StoreFolder, parent: &str) -> Result<Option<TableCopy>> {
     let copies = copies_folder(archive, parent);
     let found = backup_catalog::list_backups(&copies).await?;
-    let Some(backup) = backup_catalog::complete_backups(&found)
-        .into_keys()
-        .next_back()
+    let complete = backup_catalog::complete_backups(&found);
+    let Some(backup) =
+        backup_catalog::latest_backup(complete.iter().map(|(name, copy)| (*name, *copy)))
     else {
         return Ok(None);
     };

@@ -60,6 +60,29 @@ impl OpenBackup {
         }
     }
 
+    /// Lists the selected tables whose rows are older than the recovery point.
+    fn list_older_tables(&self, spec: &JobSpec, notes: &mut Notes) {
+        if !spec.has_recovery_target() {
+            return;
+        }
+        let schema = &self.schema;
+        let chosen = spec.choose(
+            schema.engine,
+            schema.tables.iter().map(|table| &table.schema),
+        );
+        let deferred = schema
+            .deferred_tables()
+            .map(|table| table.schema.full_name());
+        for name in deferred.filter(|name| chosen.contains(name)) {
+            let note = format!(
+                "the change log does not cover table {name}, so it gets the rows of its last copy \
+                 before the recovery point; -x excludes it"
+            );
+            let (kind, reason) = ("latest changes of table", Reason::NotInBackup);
+            notes.list(Item::omitted(kind, &name, reason, Consequence::Results).with_note(note));
+        }
+    }
+
     /// Lists the backup's items for the job `spec`, which has selected `objects`.
     pub(crate) fn list_items(&self, spec: &JobSpec, objects: &[SchemaObject], notes: &mut Notes) {
         let schema = &self.schema;
@@ -76,6 +99,7 @@ impl OpenBackup {
         if spec.purpose.is_migration() {
             self.list_access_rules(spec, notes);
             self.list_unknown_sequences(spec, objects, notes);
+            self.list_older_tables(spec, notes);
         }
         let mut list = |kind: &str, name: &str, is_selected: bool| {
             notes.list(if is_selected {

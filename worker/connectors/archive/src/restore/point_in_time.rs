@@ -119,7 +119,7 @@ pub(crate) async fn find_backup_as_of(
     });
     let skipped = skipped.map(|(name, _)| *name);
     let complete = covering;
-    let Some((_, newest)) = complete.last_key_value() else {
+    let Some(newest) = complete.values().max_by_key(|backup| backup.order()) else {
         // Fails with the reason why no backup qualifies.
         latest_selection::select_for_restore(archive, selection).await?;
         return Err(not_covered_error(archive, until, &[]));
@@ -332,6 +332,7 @@ pub(crate) mod tests {
             from: parent.map(|_| Position::default()),
             to: Some(Position::default()),
             until: Some(time(until)),
+            rank: None,
             schema: schema.expect("written"),
             tables: Vec::new(),
             transactions: Vec::new(),

@@ -17,6 +17,7 @@ use crate::backup::extension_data::is_extension_file;
 use crate::backup::large_objects::is_large_object_file;
 use crate::parquet_file::decode::{self, ParquetProjection};
 use crate::parquet_file::schema_and_writer_settings::ParquetLayout;
+use crate::source_format_lookup::engine_formats;
 use crate::store::schema_file::{ArchivedTable, BackupSchema};
 use crate::store::schema_timeline::SchemaTimeline;
 
@@ -54,6 +55,15 @@ pub async fn read_transactions(link: &ChainLink) -> Result<Vec<ArchivedCommit>> 
     for object in &link.manifest.transactions {
         if !is_large_object_file(object) && !is_extension_file(object) {
             all.extend(read_leading_columns(link, object, &layout, 5, parse).await?);
+        }
+    }
+    // For a log with whole seconds, backups without a rank store the middle of the second.
+    let source = &link.manifest.source;
+    if link.manifest.rank.is_none()
+        && (engine_formats(source.engine).point_in_time_caveat)(&source.version).is_some()
+    {
+        for commit in &mut all {
+            commit.committed_at.0.0 += 999 - commit.committed_at.0.0 % 1_000;
         }
     }
     Ok(all)

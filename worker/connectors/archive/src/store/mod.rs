@@ -4,7 +4,7 @@
 mod aws_profile;
 pub mod client_config;
 mod client_from_url;
-mod encryption;
+pub(crate) mod encryption;
 pub mod object_operations;
 mod s3;
 pub mod schema_file;

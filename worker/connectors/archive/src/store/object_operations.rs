@@ -107,6 +107,11 @@ impl StoreFolder {
         self.folder.filename()
     }
 
+    /// Returns whether the URL has a key, so that new files are encrypted.
+    pub(crate) fn has_key(&self) -> bool {
+        self.location.keys.is_some()
+    }
+
     fn display_path(&self, path: &Path) -> String {
         let below = path.prefix_match(&self.location.prefix);
         let below: Vec<String> = below.into_iter().flatten().map(part_to_string).collect();

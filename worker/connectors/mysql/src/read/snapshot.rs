@@ -6,6 +6,9 @@
 //!
 //! MariaDB with a binlog keeps the locks until the transaction ends. There, an additional session reads the protected
 //! tables and is then closed.
+//!
+//! Non-transactional tables are read in sessions of their own. A snapshot does not cover them, and a transaction that has
+//! read an Aria table cannot set a savepoint.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -118,7 +121,11 @@ pub(crate) async fn open_snapshot(
     if has_protected {
         for conn in &mut conns {
             conn.start("SAVEPOINT unlocked").await?;
-            for table in &request.protected {
+            for table in request
+                .protected
+                .iter()
+                .filter(|table| !table.non_transactional)
+            {
                 lock_definition(conn, host, table).await?;
             }
         }
@@ -408,7 +415,11 @@ impl MysqlSnapshot {
 
     /// Counts the tables together if possible, and otherwise separately, so that an error names its table.
     async fn count_batch(&self, requests: &[ReadRequest]) -> Result<Vec<ServerCounts>> {
-        if requests.len() > 1 {
+        if requests.len() > 1
+            && !requests
+                .iter()
+                .any(|request| request.table.non_transactional)
+        {
             let mut slot = self.pool.borrow().await?;
             let (host, requests) = (self.host.clone(), requests.to_vec());
             let identities = Arc::clone(&self.identities);
@@ -427,8 +438,13 @@ impl MysqlSnapshot {
                 // Count no NULLs.
                 request.canonical.columns.clear();
             }
-            let reader = self.open_read(request).await?;
-            counts.push(reader.server_count.ok_or_else(session_closed_error)?);
+            let counted = if request.table.non_transactional {
+                let mut link = TextProtocolClient::open(&self.host).await?;
+                count_if_requested(&mut link, &self.host, &request).await?
+            } else {
+                self.open_read(request).await?.server_count
+            };
+            counts.push(counted.ok_or_else(session_closed_error)?);
         }
         Ok(counts)
     }
@@ -449,6 +465,9 @@ impl Snapshot for MysqlSnapshot {
     }
 
     async fn read(&self, request: ReadRequest) -> Result<Box<dyn SourceReader>> {
+        if request.table.non_transactional {
+            return Ok(Box::new(MysqlReader::open(&self.host, &request).await?));
+        }
         Ok(Box::new(self.open_read(request).await?))
     }
 

@@ -7,7 +7,7 @@ use connector_base::shared::clock::now_ms;
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
 
-/// Tolerance for logs with one-second resolution, whose timestamps are reported as mid-second.
+/// Tolerance for logs with one-second resolution, whose timestamps are the end of the second.
 const TOLERANCE_MS: u64 = 1_000;
 
 /// One reading of the source's clock and its offset from the local clock.

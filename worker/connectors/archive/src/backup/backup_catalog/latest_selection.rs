@@ -1,26 +1,22 @@
 //! Selects the latest suitable backup in an archive whose backups cover different tables.
 //!
 //! A partial backup is never selected over one that has more of the requested data, and a stale
-//! backup is never selected over a recent one. If these rules conflict, the user must name the
-//! backup.
+//! backup is never selected over a recent one. If these rules conflict, or the archive has several
+//! sources, the user must name the backup.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::pin::pin;
 
-use common::archive::{
-    ArchiveTimestamp, BackupScope, BackupSelection, BackupSource, backup_start_time, is_backup_name,
-};
+use common::archive::{BackupScope, BackupSelection, BackupSource, is_backup_name};
 use common::base::error_code::Code;
 use common::spec::job::{Endpoint, JobSpec};
 use connector_base::{Error, Result};
-use futures::{StreamExt, TryStreamExt};
 
-use super::{BackupSummary, CONCURRENT_READS, latest_backup, load_manifest, require_manifest};
+use super::{
+    BackupState, BackupSummary, ListedBackup, complete_backups, latest_backup, list_backups,
+    require_manifest,
+};
 use crate::store::object_operations::StoreFolder;
 
-/// Assumed maximum duration of a backup. A backup that started this long before another ended
-/// cannot be the newer one.
-const DURATION_MS_MAX: u64 = 31 * 86_400_000;
 /// A series this far behind the latest backup is considered discontinued. Allows for weekly backups.
 pub(crate) const STALE_MS: u64 = 8 * 86_400_000;
 
@@ -46,11 +42,12 @@ pub(crate) async fn select_for_restore(
             skipped: None,
         });
     }
-    let recent = read_recent_backups(archive, |source| !source.is_partial()).await?;
-    let all: BackupsByName<'_> = recent
-        .iter()
-        .map(|(name, summary)| (name.as_str(), summary))
-        .collect();
+    let found = list_backups(archive).await?;
+    let all = complete_backups(&found);
+    require_readable(
+        &found,
+        latest_with(&all, |source| !source.is_partial()).or(latest_of(&all)),
+    )?;
     let newest = latest_of(&all).ok_or_else(|| no_backup_error(archive))?;
     let what = match latest_of(&covering_backups(archive, &all, selection).await?) {
         Some(name) if all[newest].until.0.since(all[name].until.0) <= STALE_MS => {
@@ -81,14 +78,14 @@ pub async fn latest_in_series(archive: &StoreFolder, scope: &BackupScope) -> Res
     }
     let same_scope = |source: &BackupSource| source.scope.as_ref().is_none_or(|own| own == scope);
     let same_selection = |source: &BackupSource| source.selection() == Some(&scope.selection);
-    let recent = read_recent_backups(archive, same_scope).await?;
-    let latest_with = |fits: &dyn Fn(&BackupSource) -> bool| {
-        let fitting = recent.iter().filter(|(_, summary)| fits(&summary.source));
-        latest_backup(fitting.map(|(name, summary)| (name.as_str(), summary))).map(str::to_owned)
-    };
-    latest_with(&same_scope)
-        .or_else(|| latest_with(&same_selection))
-        .or_else(|| latest_with(&|_| true))
+    let found = list_backups(archive).await?;
+    let all = complete_backups(&found);
+    let latest = latest_with(&all, same_scope)
+        .or_else(|| latest_with(&all, same_selection))
+        .or_else(|| latest_of(&all));
+    require_readable(&found, latest)?;
+    latest
+        .map(str::to_owned)
         .ok_or_else(|| no_backup_error(archive))
 }
 
@@ -99,8 +96,11 @@ pub(crate) async fn covering_backups<'a>(
     all: &BackupsByName<'a>,
     requested: &BackupSelection,
 ) -> Result<BackupsByName<'a>> {
-    let last: BTreeMap<Option<&BackupSelection>, &str> = all
-        .iter()
+    require_one_source(all)?;
+    let mut oldest_first = Vec::from_iter(all);
+    oldest_first.sort_by_key(|(_, summary)| summary.order());
+    let last: BTreeMap<Option<&BackupSelection>, &str> = oldest_first
+        .into_iter()
         .map(|(name, summary)| (summary.source.selection(), *name))
         .collect();
     let mut covering = all.clone();
@@ -148,45 +148,93 @@ fn latest_of<'a>(backups: &BackupsByName<'a>) -> Option<&'a str> {
     latest_backup(backups.iter().map(|(name, one)| (*name, *one)))
 }
 
-/// Reads manifests from newest to oldest, stopping when no remaining backup can be more recent than
-/// one that satisfies `suffices`.
-async fn read_recent_backups(
-    archive: &StoreFolder,
-    suffices: impl Fn(&BackupSource) -> bool,
-) -> Result<Vec<(String, BackupSummary)>> {
-    let mut names = archive.folders().await?;
-    names.retain(|name| is_backup_name(name));
-    let reads = names
-        .into_iter()
-        .rev()
-        .map(|name| load_manifest(archive, name));
-    let mut reads = pin!(futures::stream::iter(reads).buffered(CONCURRENT_READS));
-    let (mut found, mut until, mut unreadable) = (Vec::new(), None::<ArchiveTimestamp>, None);
-    while let Some((name, manifest)) = reads.try_next().await? {
-        let started = backup_start_time(&name).unwrap_or_default();
-        if until.is_some_and(|until| until.0.since(started) > DURATION_MS_MAX) {
-            break;
-        }
-        match manifest {
-            Some(Ok(manifest)) => {
-                if suffices(&manifest.source) {
-                    // Never fall back silently from a damaged backup to an older one.
-                    if let Some(failure) = unreadable {
-                        return Err(Error::refused(failure));
-                    }
-                    until = until.max(Some(manifest.until()));
-                }
-                found.push((name, BackupSummary::of(&manifest)));
-            }
-            Some(Err(failure)) if found.is_empty() => return Err(Error::refused(failure)),
-            Some(Err(failure)) if until.is_none() => unreadable = Some(failure),
-            Some(Err(_)) | None => {}
+fn latest_with<'a>(
+    backups: &BackupsByName<'a>,
+    fits: impl Fn(&BackupSource) -> bool,
+) -> Option<&'a str> {
+    let mut fitting = backups.clone();
+    fitting.retain(|_, summary| fits(&summary.source));
+    latest_of(&fitting)
+}
+
+/// Fails if an unreadable backup may be newer than `latest`, which must not silently replace it.
+fn require_readable(found: &[ListedBackup], latest: Option<&str>) -> Result<()> {
+    for backup in found.iter().rev() {
+        if let BackupState::Unreadable(failure) = &backup.state
+            && latest < Some(backup.name.as_str())
+        {
+            return Err(Error::refused(failure.clone()));
         }
     }
-    Ok(found)
+    Ok(())
+}
+
+/// Fails if the backups have several sources. Two addresses are one source only if a chain continues
+/// from one to the other: a staging server that was cloned from production has the same identity.
+fn require_one_source(all: &BackupsByName<'_>) -> Result<()> {
+    let location = |name: &str| Some(all.get(name)?.source.scope.as_ref()?.location.as_str());
+    let sources = BTreeSet::from_iter(all.keys().filter_map(|name| location(name)));
+    let links = BTreeSet::from_iter(all.iter().filter_map(|(name, backup)| {
+        Some([location(name)?, location(backup.parent.as_deref()?)?])
+    }));
+    let mut linked = BTreeSet::from_iter(sources.first().copied());
+    for _ in &sources {
+        for link in &links {
+            if link.iter().any(|end| linked.contains(end)) {
+                linked.extend(*link);
+            }
+        }
+    }
+    if linked == sources {
+        return Ok(());
+    }
+    let describe = |source: &str| {
+        let is_own = |own: &BackupSource| {
+            own.scope
+                .as_ref()
+                .is_some_and(|scope| scope.location == source)
+        };
+        format!(
+            "{source} (latest backup: {})",
+            latest_with(all, is_own).unwrap_or_default()
+        )
+    };
+    let sources = Vec::from_iter(sources.into_iter().map(describe)).join(", ");
+    let what = format!("the archive holds backups of several sources: {sources}");
+    Err(Error::permanent(Code::AmbiguousBackup, what))
 }
 
 fn no_backup_error(archive: &StoreFolder) -> Error {
     let what = format!("archive {} contains no complete backup", archive.url());
     Error::permanent(Code::NoSuchBackup, what)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::summary;
+    use super::*;
+
+    #[test]
+    fn only_a_chain_makes_two_addresses_one_source() {
+        let backup = |location: &str, parent: Option<&str>| {
+            let mut backup = summary(0, None);
+            backup.parent = parent.map(str::to_owned);
+            backup.source.scope = Some(BackupScope {
+                location: location.to_owned(),
+                selection: BackupSelection::default(),
+            });
+            backup
+        };
+        let (first, moved) = (backup("db1", None), backup("db2", Some("first")));
+        let (returned, staging) = (backup("db1", Some("moved")), backup("db3", None));
+        let mut all = BTreeMap::from([
+            ("first", &first),
+            ("moved", &moved),
+            ("returned", &returned),
+        ]);
+        assert!(require_one_source(&all).is_ok());
+        all.insert("staging", &staging);
+        let refused = require_one_source(&all).expect_err("no chain reaches db3");
+        assert_eq!(refused.failure.code, Code::AmbiguousBackup);
+    }
 }

@@ -5,6 +5,7 @@
 //! complete backup are never treated as leftovers.
 //!
 //! A *chain* is a full backup followed by incremental backups, each based on the previous one.
+//! Backups are ordered by [`BackupSummary::order`], because a name shows only one machine's clock.
 
 pub mod latest_selection;
 
@@ -17,7 +18,7 @@ use common::archive::{
 };
 use common::base::error_code::{Code, Failure};
 use common::base::id::{JobUid, Millis};
-use common::cdc::Position;
+use common::cdc::{LogOrder, Position};
 use connector_base::shared::clock::now_ms;
 use connector_base::{Error, Result};
 use futures::{StreamExt, TryStreamExt};
@@ -62,6 +63,8 @@ pub struct BackupSummary {
     pub ended: ArchiveTimestamp,
     /// The time up to which the backup contains all transactions; see [`Manifest::until`].
     pub until: ArchiveTimestamp,
+    /// See [`Manifest::rank`].
+    pub rank: ArchiveTimestamp,
     pub source: BackupSource,
     pub to: Option<Position>,
     pub tables: usize,
@@ -82,6 +85,7 @@ impl BackupSummary {
             began: manifest.began,
             ended: manifest.ended,
             until: manifest.until(),
+            rank: manifest.rank.unwrap_or(manifest.until()),
             source: manifest.source.clone(),
             to: manifest.to.clone(),
             tables: manifest.tables.len(),
@@ -90,6 +94,13 @@ impl BackupSummary {
             has_outdated_tables: !manifest.table_changes.outdated.is_empty(),
             superseded_by: manifest.superseded_by.clone(),
         }
+    }
+
+    /// Returns the key that sorts backups from the oldest data to the newest. The last backup of a
+    /// chain shares its rank with the full backup that supersedes it.
+    pub fn order(&self) -> (ArchiveTimestamp, bool, Option<LogOrder>) {
+        let position = self.to.as_ref().map(|to| to.order);
+        (self.rank, self.superseded_by.is_none(), position)
     }
 }
 
@@ -112,15 +123,64 @@ pub struct ChainLink {
     pub manifest: Manifest,
 }
 
-/// Lists all backups in the archive, oldest first.
+/// Lists all backups in the archive by name, except that each follows its ancestors.
 pub async fn list_backups(archive: &StoreFolder) -> Result<Vec<ListedBackup>> {
     let mut names = archive.folders().await?;
     names.retain(|name| is_backup_name(name));
     let reads = names.into_iter().map(|name| inspect_backup(archive, name));
-    futures::stream::iter(reads)
-        .buffered(CONCURRENT_READS)
-        .try_collect()
-        .await
+    let reads = futures::stream::iter(reads).buffered(CONCURRENT_READS);
+    let mut found: Vec<ListedBackup> = reads.try_collect().await?;
+    let parents: BTreeMap<String, String> = complete_backups(&found)
+        .into_iter()
+        .filter_map(|(name, backup)| Some((name.to_owned(), backup.parent.clone()?)))
+        .collect();
+    found.sort_by_cached_key(|backup| {
+        let chain = std::iter::successors(Some(&backup.name), |name| parents.get(*name));
+        // Bound the chain in case the parent links form a cycle.
+        let chain = Vec::from_iter(chain.take(parents.len() + 1));
+        (chain.iter().copied().max().cloned(), chain.len())
+    });
+    Ok(found)
+}
+
+/// Returns the highest rank of the complete backups, which a backup that starts now must exceed.
+pub(crate) async fn highest_rank(archive: &StoreFolder) -> Result<Option<ArchiveTimestamp>> {
+    let found = list_backups(archive).await?;
+    let complete = complete_backups(&found);
+    Ok(complete.values().map(|backup| backup.rank).max())
+}
+
+/// Returns the rank of a new backup. It comes after `follows`, the highest rank at its start, and after
+/// the backups that have since ended at an earlier position of the same change log.
+pub(crate) fn rank_among(
+    complete: &BTreeMap<&str, &BackupSummary>,
+    new: &BackupSummary,
+    follows: Option<ArchiveTimestamp>,
+) -> ArchiveTimestamp {
+    // The full backup must remain the latest one, which the next incremental backup continues.
+    if let Some(full) = new
+        .superseded_by
+        .as_deref()
+        .and_then(|name| complete.get(name))
+    {
+        return full.rank;
+    }
+    let ends_earlier = |other: &BackupSummary| {
+        let positions = other.to.as_ref().zip(new.to.as_ref());
+        other.source.identity == new.source.identity
+            && positions.is_some_and(|(other, new)| other.order <= new.order)
+    };
+    let earlier = complete.values().filter(|other| ends_earlier(other));
+    let ranks = earlier.map(|other| other.rank).chain(follows);
+    // A snapshot has the data of its start.
+    let dated = if new.to.is_some() {
+        new.until
+    } else {
+        new.began
+    };
+    ranks.fold(dated, |rank, earlier| {
+        rank.max(ArchiveTimestamp(Millis(earlier.0.0 + 1)))
+    })
 }
 
 /// Returns the complete backups among `found`, by name.
@@ -203,8 +263,7 @@ pub async fn resolve_backup(archive: &StoreFolder) -> Result<(StoreFolder, Strin
     Ok((archive.within(&name), name, manifest))
 }
 
-/// Returns the complete backup with the most recent data. Names give only the start time, and a
-/// slow full backup can hold newer data than a backup started later.
+/// Returns the complete backup with the most recent data.
 pub fn latest_backup<'a>(
     complete: impl Iterator<Item = (&'a str, &'a BackupSummary)> + Clone,
 ) -> Option<&'a str> {
@@ -214,18 +273,17 @@ pub fn latest_backup<'a>(
     let parents: BTreeSet<&str> = parents.collect();
     // A backup is always newer than its parent, regardless of timestamps.
     let leaves = complete.filter(|(name, _)| !parents.contains(name));
-    let latest = leaves.max_by_key(|(name, summary)| (summary.until, *name));
+    let latest = leaves.max_by_key(|(name, summary)| (summary.order(), *name));
     latest.map(|(name, _)| name)
 }
 
-/// Returns the source database name from the newest readable manifest, or `None` if it records
-/// none.
-pub(crate) async fn source_database(archive: &StoreFolder) -> Result<Option<String>> {
+/// Returns the readable manifest with the last name, if there is one.
+pub(crate) async fn last_manifest(archive: &StoreFolder) -> Result<Option<Manifest>> {
     let mut names = archive.folders().await?;
     names.retain(|name| is_backup_name(name));
     for name in names.into_iter().rev() {
         if let (_, Some(Ok(manifest))) = load_manifest(archive, name).await? {
-            return Ok(manifest.source.database);
+            return Ok(Some(manifest));
         }
     }
     Ok(None)
@@ -438,4 +496,61 @@ pub async fn delete_backup(archive: &StoreFolder, name: &str) -> Result<()> {
     let folder = archive.within(name);
     folder.remove(vec![MANIFEST_FILE.to_owned()]).await?;
     folder.clear().await
+}
+
+#[cfg(test)]
+mod tests {
+    use common::schema::Engine;
+
+    use super::*;
+
+    /// Returns a backup that is dated and ranked `at`, and ends at `position` of one change log.
+    pub(super) fn summary(at: u64, position: Option<u64>) -> BackupSummary {
+        let at = ArchiveTimestamp(Millis(at));
+        BackupSummary {
+            kind: BackupKind::Full,
+            parent: None,
+            job: JobUid(String::new()),
+            began: at,
+            ended: at,
+            until: at,
+            rank: at,
+            source: BackupSource {
+                engine: Engine::Postgres,
+                version: String::new(),
+                identity: None,
+                database: None,
+                scope: None,
+            },
+            to: position.map(|offset| Position {
+                order: LogOrder(0, offset),
+                text: String::new(),
+            }),
+            tables: 0,
+            rows: 0,
+            bytes: 0,
+            has_outdated_tables: false,
+            superseded_by: None,
+        }
+    }
+
+    #[test]
+    fn lineage_and_log_positions_outrank_clocks() {
+        // The existing backup is dated 900. `is_sequential` says that it ended before the new one began.
+        for (position, new, is_sequential, is_latest) in [
+            (None, summary(100, None), true, true),
+            (None, summary(100, None), false, false),
+            (Some(5), summary(100, Some(6)), false, true),
+            (Some(5), summary(100, Some(4)), false, false),
+            // The binlog was reset.
+            (Some(5), summary(100, Some(4)), true, true),
+        ] {
+            let existing = summary(900, position);
+            let complete = BTreeMap::from([("z", &existing)]);
+            let rank = rank_among(&complete, &new, is_sequential.then_some(existing.rank));
+            let new = BackupSummary { rank, ..new };
+            let latest = latest_backup([("a", &new), ("z", &existing)].into_iter());
+            assert_eq!(latest == Some("a"), is_latest, "{new:?}");
+        }
+    }
 }

@@ -438,9 +438,10 @@ pub(super) enum GroupOutcome {
     XaRollback(Xid),
 }
 
-/// Converts a binlog timestamp to milliseconds, using the middle of that second.
+/// Converts a binlog timestamp to milliseconds, using the end of that second, so that a restore to
+/// a time within it omits the transactions that may be later.
 pub(super) fn estimate_commit_ms(seconds: u32) -> u64 {
-    u64::from(seconds) * 1_000 + 500
+    u64::from(seconds) * 1_000 + 999
 }
 
 #[async_trait]
