@@ -44,6 +44,28 @@ pub fn parse_server(role: &str, text: &str) -> Result<ParsedEndpoint> {
     parse_any_url(role, text, variable, &ClientDefaults::from_env())
 }
 
+/// Returns a job file's URL with the settings that [`parse_server`] would add. Its other parts stay as written, so
+/// that a job that inherits nothing keeps its URL.
+pub fn with_client_defaults(role: &str, url: &str) -> Result<String> {
+    let usage = |what: String| Failure::new(Code::Usage, format!("the {role} URL {what}"));
+    if ServerUrl::parse(url).is_none() {
+        return Ok(url.to_owned());
+    }
+    let resolved = ClientDefaults::from_env()
+        .resolve_url(url)
+        .map_err(usage)?
+        .url;
+    parse_server_url(&resolved).map_err(usage)?;
+    // The resolver adds a slash to the URL of a whole server.
+    let server = url.split('?').next().unwrap_or_default();
+    Ok(match resolved.strip_prefix(&format!("{server}/")) {
+        Some(options) if options.is_empty() || options.starts_with('?') => {
+            format!("{server}{options}")
+        }
+        _ => resolved,
+    })
+}
+
 /// Looks up the password of `role` in the environment and in client configuration files.
 pub fn find_password(role: &str, url: &str) -> Option<SecretString> {
     let variable = std::env::var(password_variable(role)).ok();

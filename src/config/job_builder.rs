@@ -5,11 +5,13 @@ use common::archive::is_archive;
 use common::base::error_code::{Code, Failure};
 use common::base::glob_pattern::Pattern;
 use common::cdc::{DriftMode, FollowMode};
+use common::engine::server_url::ServerUrl;
 use common::schema::Engine;
 use common::spec::group::expansion::GroupSpec;
 use common::spec::group::{DatabaseSelection, GroupKind};
-use common::spec::job::{Endpoint, JobSpec, SecretRef, TargetMode, VerifyMode};
+use common::spec::job::{Endpoint, JobSpec, TargetMode, VerifyMode};
 use common::spec::job_file::JobDefinition;
+use common::throttle::Replica;
 use connector_base::shared::connection::secrets::Secrets;
 
 use super::endpoint_url::{self, ParsedEndpoint};
@@ -43,7 +45,7 @@ pub fn build_definition(args: &JobArgs, from: Option<&str>) -> Result<(JobDefini
     let (mut spec, mut group) = match (&args.file, &args.source, &args.target) {
         (Some(file), _, _) => {
             let mut definition = job_file_reader::read_definition(file, &set)?;
-            secrets = find_passwords(&mut definition);
+            secrets = resolve_connections(&mut definition)?;
             definition
         }
         (None, Some(source), Some(target)) => {
@@ -158,21 +160,31 @@ fn register_password(role: &str, taken: ParsedEndpoint, secrets: &mut Secrets) -
     taken.endpoint
 }
 
-/// For each server without a password reference, looks up the password in the environment and client
-/// configuration files.
-pub fn find_passwords(definition: &mut JobDefinition) -> Secrets {
+/// Prepares a job file for connections from this process: resolves its URLs, and looks up the password of each
+/// server that has no password reference.
+pub fn resolve_connections(definition: &mut JobDefinition) -> Result<Secrets> {
     let mut secrets = Secrets::default();
     for (role, end) in job_file_reader::endpoints_mut(definition) {
-        let has_none = !end.url.contains("://") || is_archive(&end.url);
-        if end.password.is_some() || has_none {
-            continue;
-        }
-        if let Some(password) = endpoint_url::find_password(&role, &end.url) {
-            endpoint_url::track_password(&mut secrets, &role, &end.url, password);
-            end.password = Some(SecretRef::Session(role));
+        if end.password.is_none() && ServerUrl::parse(&end.url).is_some() {
+            let parsed = endpoint_url::parse_server(&role, &end.url)?;
+            end.password = register_password(&role, parsed, &mut secrets).password;
         }
     }
-    secrets
+    *definition = resolve_urls(definition.clone())?;
+    Ok(secrets)
+}
+
+/// Adds the settings of the environment and of client configuration files to every URL of a job file.
+pub fn resolve_urls(mut definition: JobDefinition) -> Result<JobDefinition> {
+    for (role, end) in job_file_reader::endpoints_mut(&mut definition) {
+        end.url = endpoint_url::with_client_defaults(&role, &end.url)?;
+    }
+    for replica in &mut definition.0.throttle.replicas {
+        if let Replica::At(end) = replica {
+            end.url = endpoint_url::with_client_defaults("replica", &end.url)?;
+        }
+    }
+    Ok(definition)
 }
 
 /// Applies command-line options to a job. Lists extend those of the job file; `--table` and single
@@ -192,6 +204,7 @@ pub fn apply_options(args: &JobArgs, spec: &mut JobSpec) {
     }
     spec.schema_map.extend(args.schemas.iter().cloned());
     spec.overwrite_active_target |= args.overwrite_active_target;
+    spec.start_scheduled_jobs |= args.start_scheduled_jobs;
     spec.large_objects |= args.large_objects;
     spec.throttle.governor &= !args.no_governor;
     spec.set_replica_identity |= args.set_replica_identity;
@@ -326,6 +339,21 @@ mod tests {
         let words = format!("-f {} --target-mode recreate", file.display());
         let (spec, _) = build_spec(&args(&words)).expect("valid");
         assert_eq!(spec.target_mode, TargetMode::Recreate);
+    }
+
+    #[test]
+    fn resolving_keeps_the_spelling_of_a_complete_url() {
+        for url in [
+            "postgres://u@h?sslmode=require",
+            "postgres://u@h/?sslmode=require",
+            "postgres://u@h/größe?sslmode=require&schema=a b",
+            "sqlite:/a.db",
+        ] {
+            assert_eq!(
+                endpoint_url::with_client_defaults("source", url).expect(url),
+                url
+            );
+        }
     }
 
     #[test]

@@ -3,6 +3,7 @@
 
 use common::base::error_code::Code;
 use common::cutover::Side;
+use common::engine::url_encoding::equal_ignoring_tls;
 use common::spec::job::{FollowMode, JobSpec, diff_specs};
 use control::state::Phase;
 use control::status::JobStatus;
@@ -23,9 +24,18 @@ pub(super) async fn is_repeated(
     jobs: &[JobStatus],
 ) -> bool {
     let (known, spec) = (&submitted.spec, options.spec);
-    let is_same_command = !options.resync
-        && options.reload.is_empty()
-        && diff_specs(known, &effective_spec(known, spec)).is_empty();
+    // The environment can add TLS options to a URL.
+    let mut repeated = effective_spec(known, spec);
+    for (old, new) in [
+        (&known.source, &mut repeated.source),
+        (&known.target, &mut repeated.target),
+    ] {
+        if equal_ignoring_tls(&old.url, &new.url) {
+            new.url.clone_from(&old.url);
+        }
+    }
+    let is_same_command =
+        !options.resync && options.reload.is_empty() && diff_specs(known, &repeated).is_empty();
     let is_live = known.loads_live_database() && known.follow == FollowMode::Live;
     if !is_same_command || !is_live || !jobs.iter().all(has_left_target_active) {
         return false;

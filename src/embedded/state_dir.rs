@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use common::base::error_code::{Code, Failure};
 use common::engine::server_url::{names_same_database, shares_host};
+use common::engine::url_encoding::equal_ignoring_tls;
 use common::row::digest::RowHasher;
 use common::spec::job::{JobPurpose, JobSpec};
 use common::stored;
@@ -345,10 +346,19 @@ fn resolve_default_dir(spec: &JobSpec, is_named: bool, is_group: bool) -> Result
         .flatten()
         .flatten();
     let dirs = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
-    let continued = dirs
-        .map(|entry| entry.path())
-        .filter(|dir| is_continued(dir));
-    Ok(<[PathBuf; 1]>::try_from(Vec::from_iter(continued)).map_or(own, |[only]| only))
+    let dirs = Vec::from_iter(dirs.map(|entry| entry.path()));
+    let mut found = Vec::from_iter(dirs.iter().filter(|dir| is_continued(dir)));
+    if found.is_empty() && !own.exists() {
+        // The environment can add TLS options to a URL, which must not hide a finished job.
+        found.extend(dirs.iter().filter(|dir| {
+            read_metadata(dir).is_some_and(|metadata| {
+                metadata.is_group() == is_group
+                    && equal_ignoring_tls(&metadata.source, &spec.source.url)
+                    && equal_ignoring_tls(&metadata.target, &spec.target.url)
+            })
+        }));
+    }
+    Ok(<[&PathBuf; 1]>::try_from(found).map_or(own, |[only]| only.clone()))
 }
 
 /// Returns `$XDG_STATE_HOME/sterna/<hash of the URLs>`. `XDG_STATE_HOME` defaults to

@@ -237,3 +237,45 @@ async fn a_resync_from_an_unrelated_server_needs_permission() {
     job.until_rows(0).await;
     assert!(!job.cluster.dir.path().join("saved-rows").exists());
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn job_files_inherit_client_settings_without_changing_existing_jobs() {
+    let (client, server) = (Client::new().await, postgres_with_shop());
+    let job = FollowingJob::start(&server.url("shop"), "").await;
+    let apply = |file: &str| {
+        job.cluster
+            .sterna(&["apply", "-f", file])
+            .env("PGSSLMODE", "require")
+    };
+    let again = apply(&job.cluster.dir.file("shop.toml")).ok().await;
+    assert!(again.stdout.contains("job/shop unchanged"), "{again}");
+
+    // The server has no TLS.
+    let target = format!("sqlite:{}", client.path("copy.db"));
+    let file = job
+        .cluster
+        .job_file("new", &server.url("shop"), &target, "");
+    let submitted = apply(&file).args(&["--wait-for", "completed"]).run().await;
+    assert!(submitted.stderr.contains("ST2018"), "{submitted}");
+    let local = client
+        .sterna(&["clone", "-f", &file])
+        .env("PGSSLMODE", "require")
+        .run()
+        .await;
+    assert!(local.stderr.contains("ST2018"), "{local}");
+
+    let service = format!(
+        "[shop]\nhost=127.0.0.1\nport={}\nuser=postgres\ndbname=shop\npassword=canary\n",
+        server.port
+    );
+    client.write(".pg_service.conf", service);
+    let file = job
+        .cluster
+        .job_file("new", "postgres://?service=shop", &target, "");
+    client
+        .sterna(&["clone", "-f", &file, "--state-dir", "by-service"])
+        .ok()
+        .await;
+    let stored = std::fs::read_to_string(client.path("by-service/clone.json")).expect("readable");
+    assert!(!stored.contains("canary"), "{stored}");
+}

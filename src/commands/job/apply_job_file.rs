@@ -11,6 +11,7 @@ use common::engine::server_url::names_same_database;
 use common::engine::url_encoding::equal_ignoring_tls;
 use common::spec::group::expansion::GroupSpec;
 use common::spec::job::{JobSpec, OptionChange, diff_specs, is_same_migration};
+use common::spec::job_file::JobDefinition;
 use control::state::{Intent, Phase};
 use control::status::{JobStatus, SpecStatus};
 use serde_json::{Value, json};
@@ -38,7 +39,12 @@ pub async fn run(
     global: &GlobalArgs,
     signals: Signals,
 ) -> Result<u8> {
-    let (spec, group) = job_file_reader::read_definition(&args.file, &[])?;
+    let written = job_file_reader::read_definition(&args.file, &[])?;
+    let (spec, group) = match job_builder::resolve_urls(written.clone()) {
+        Ok(resolved) if resolved == written => resolved,
+        _ if Box::pin(runs_as_written(client, &written, args.again)).await? => written,
+        resolved => resolved?,
+    };
     let name = &spec.name;
     let done = match &group {
         Some(group) => {
@@ -71,6 +77,33 @@ pub async fn run(
             super::wait::wait_for_phase(name, phase, args.timeout, client, global, signals).await
         }
     }
+}
+
+/// Returns whether the file describes an existing job or group that inherited no connection settings. Such a job
+/// keeps its URLs whoever applies the file, because the workers' policy may allow no others.
+async fn runs_as_written(
+    client: &ClusterClient,
+    (spec, group): &JobDefinition,
+    again: bool,
+) -> Result<bool> {
+    let job = client.find_job(&spec.name).await?;
+    let Some(job) = job.filter(|job| job.phase != Phase::Cancelled) else {
+        return Ok(false);
+    };
+    let known = client.spec_status(&spec.name).await?;
+    if job.phase == Phase::Completed {
+        return Ok(!again && group.is_none() && file_changes(&known, spec).is_empty());
+    }
+    let mut members = vec![spec.clone()];
+    if let Some(group) = group
+        && let Some(before) = SubmittedGroup::find(client, &spec.name).await?
+    {
+        members = before.expand(spec, group, &[])?;
+    }
+    let (source, target) = (&known.spec.source.url, &known.spec.target.url);
+    Ok(members
+        .iter()
+        .any(|member| member.source.url == *source && member.target.url == *target))
 }
 
 /// Returns the status and options of the job with the same name, if it is the same migration and is
@@ -280,7 +313,7 @@ async fn list_databases(template: &JobSpec, group: &GroupSpec) -> Result<Vec<Str
     }
     let mut local = (template.clone(), None);
     let reference = local.0.source.password.take();
-    let secrets = job_builder::find_passwords(&mut local);
+    let secrets = job_builder::resolve_connections(&mut local)?;
     let (mut local, _) = local;
     if let Some(reference) = reference
         && (local.source.password.is_none() || secrets.find(&reference).is_ok())

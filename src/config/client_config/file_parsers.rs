@@ -1,9 +1,50 @@
 //! Parses the client configuration files `.pgpass`, `pg_service.conf` and `my.cnf`, with the same
 //! syntax and precedence as `psql` and `mysql`.
+//!
+//! A line that may hold a connection setting is either understood or rejected, because a skipped
+//! line could be a TLS requirement. Errors never quote a line, which may hold a password.
 
 use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 
 pub type ClientOptions = BTreeMap<String, String>;
+
+/// A line of a service or option file that cannot be parsed.
+#[derive(Debug, PartialEq)]
+pub struct InvalidLine {
+    /// Counted from 1.
+    number: usize,
+    expected: &'static str,
+}
+
+impl InvalidLine {
+    /// Formats the error, to follow "the source URL" or "the target URL".
+    pub fn describe(&self, file: &Path) -> String {
+        let (file, InvalidLine { number, expected }) = (file.display(), self);
+        format!(
+            "inherits settings from {file}, whose line {number} is invalid: expected {expected}"
+        )
+    }
+}
+
+/// The connection parameters of libpq 18, which rejects any other key in a service.
+const SERVICE_KEYS: &str = "application_name channel_binding client_encoding connect_timeout dbname \
+    fallback_application_name gssdelegation gssencmode gsslib host hostaddr keepalives keepalives_count \
+    keepalives_idle keepalives_interval krbsrvname load_balance_hosts max_protocol_version \
+    min_protocol_version oauth_client_id oauth_client_secret oauth_issuer oauth_scope options passfile \
+    password port replication require_auth requirepeer requiressl scram_client_key scram_server_key \
+    ssl_max_protocol_version ssl_min_protocol_version sslcert sslcertmode sslcompression sslcrl sslcrldir \
+    sslkey sslkeylogfile sslmode sslnegotiation sslpassword sslrootcert sslsni target_session_attrs \
+    tcp_user_timeout user";
+
+/// The options of the `mysql` and `mariadb` clients that start with `ssl`.
+const MYSQL_SSL_KEYS: &str = "ssl ssl-ca ssl-capath ssl-cert ssl-cipher ssl-crl ssl-crlpath ssl-fips-mode ssl-fp \
+    ssl-fplist ssl-key ssl-mode ssl-passphrase ssl-session-data ssl-session-data-continue-on-failed-reuse \
+    ssl-verify-server-cert";
+
+fn is_listed(key: &str, keys: &str) -> bool {
+    keys.split(' ').any(|known| known == key)
+}
 
 /// Returns the password from the first `.pgpass` line that matches the host, port, database and
 /// user in `fields`.
@@ -50,10 +91,10 @@ fn match_pgpass_field<'a>(line: &'a str, expected: &str) -> Option<&'a str> {
 }
 
 /// Returns the settings of a service in `pg_service.conf`, or `None` if it is not defined. The
-/// first value of a repeated key wins.
-pub fn parse_pg_service(text: &str, name: &str) -> Option<ClientOptions> {
+/// first value of a repeated key wins. As in libpq, only the lines of that service must be valid.
+pub fn parse_pg_service(text: &str, name: &str) -> Result<Option<ClientOptions>, InvalidLine> {
     let mut found: Option<ClientOptions> = None;
-    for line in text.lines().map(str::trim) {
+    for (number, line) in (1..).zip(text.lines().map(str::trim)) {
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
@@ -61,15 +102,24 @@ pub fn parse_pg_service(text: &str, name: &str) -> Option<ClientOptions> {
             if found.is_some() {
                 break;
             }
-            let is_it = group.strip_prefix(name).is_some_and(|r| r.starts_with(']'));
+            let is_it = group
+                .strip_prefix(name)
+                .is_some_and(|rest| rest.starts_with(']'));
             found = is_it.then(ClientOptions::new);
-        } else if let (Some(settings), Some((key, value))) = (&mut found, line.split_once('=')) {
+        } else if let Some(settings) = &mut found {
+            let setting = line.split_once('=');
+            let (key, value) = setting
+                .filter(|(key, _)| is_listed(key, SERVICE_KEYS))
+                .ok_or(InvalidLine {
+                    number,
+                    expected: "KEY=VALUE with a libpq parameter, and no spaces around =",
+                })?;
             settings
                 .entry(key.to_owned())
                 .or_insert_with(|| value.to_owned());
         }
     }
-    found
+    Ok(found)
 }
 
 /// The option-file groups that the `mysql` and `mariadb` clients read.
@@ -81,42 +131,83 @@ const CLIENT_GROUPS: [&str; 5] = [
     "mariadb-client",
 ];
 
-/// Returns the client options in a MySQL or MariaDB option file. The last value of a repeated key
-/// wins.
-pub fn parse_my_cnf(text: &str) -> ClientOptions {
-    let mut settings = ClientOptions::new();
-    let mut in_client_group = false;
-    for line in text.lines().map(str::trim) {
-        if let Some(group) = line.strip_prefix('[') {
-            let group = group.split(']').next().unwrap_or_default().trim();
-            in_client_group = CLIENT_GROUPS.contains(&group.to_ascii_lowercase().as_str());
-        } else if in_client_group && !line.is_empty() && !line.starts_with(['#', ';', '!']) {
-            let line = strip_comment(line);
-            let (key, value) = line.split_once('=').unwrap_or((line, ""));
-            let key = key.trim().to_ascii_lowercase().replace('_', "-");
-            let key = key.strip_prefix("loose-").unwrap_or(&key);
-            let value = unquote_value(value.trim());
-            let (key, value) = match key.split_once('-') {
-                Some(("skip" | "disable", name)) if name.starts_with("ssl") => {
-                    (name, (!is_true(&value)).to_string())
-                }
-                Some(("enable", name)) => (name, value),
-                _ => (key, value),
-            };
-            settings.insert(key.to_owned(), value);
+/// A line of a MySQL or MariaDB option file that concerns clients.
+#[derive(Debug, PartialEq)]
+pub enum OptionLine {
+    Setting(String, String),
+    Include(PathBuf),
+    IncludeDir(PathBuf),
+}
+
+/// Returns the client options and the include directives of an option file, in order.
+pub fn parse_my_cnf(text: &str) -> Result<Vec<OptionLine>, InvalidLine> {
+    let (mut parsed, mut group) = (Vec::new(), None);
+    for (number, line) in (1..).zip(text.lines().map(str::trim)) {
+        let invalid = |expected| InvalidLine { number, expected };
+        if line.is_empty() || line.starts_with(['#', ';']) {
+            continue;
+        }
+        if line.starts_with('!') {
+            parsed.push(match line.split_once(char::is_whitespace) {
+                Some(("!include", file)) => OptionLine::Include(file.trim().into()),
+                Some(("!includedir", folder)) => OptionLine::IncludeDir(folder.trim().into()),
+                _ => return Err(invalid("!include FILE or !includedir DIRECTORY")),
+            });
+        } else if let Some(header) = line.strip_prefix('[') {
+            let header = header.split(['#', ';']).next().unwrap_or_default();
+            let name = header
+                .trim_end()
+                .strip_suffix(']')
+                .ok_or(invalid("[GROUP]"))?;
+            group = Some(name.trim().to_ascii_lowercase());
+        } else if CLIENT_GROUPS.contains(&group.as_deref().ok_or(invalid("[GROUP]"))?) {
+            parsed.push(parse_client_option(line).map_err(invalid)?);
         }
     }
-    settings
+    Ok(parsed)
+}
+
+/// Parses a line of a client group. The error says what was expected.
+fn parse_client_option(line: &str) -> Result<OptionLine, &'static str> {
+    let line = strip_comment(line);
+    let (key, value) = line.split_once('=').unwrap_or((line, ""));
+    let typed = key.trim().to_ascii_lowercase().replace('_', "-");
+    if typed.is_empty()
+        || !typed
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+    {
+        return Err("OPTION or OPTION=VALUE");
+    }
+    let key = typed.strip_prefix("loose-").unwrap_or(&typed);
+    let (key, is_negated) = match key.split_once('-') {
+        Some(("skip" | "disable", name)) if name.starts_with("ssl") => (name, true),
+        Some(("enable", name)) => (name, false),
+        _ => (key, false),
+    };
+    if key.starts_with("ssl") && !is_listed(key, MYSQL_SSL_KEYS) && !typed.starts_with("loose-") {
+        return Err("the full name of a TLS option, such as ssl-mode");
+    }
+    let mut value = unquote_value(value.trim());
+    if ["ssl", "ssl-verify-server-cert"].contains(&key) {
+        let is_on = parse_bool(&value).ok_or("the value ON or OFF")?;
+        value = (is_on != is_negated).to_string();
+    }
+    Ok(OptionLine::Setting(key.to_owned(), value))
 }
 
 /// Returns the value of a Boolean option, or `None` if it is not set. An option without a value is
 /// true.
 pub fn bool_option(client: &ClientOptions, key: &str) -> Option<bool> {
-    client.get(key).map(|value| is_true(value))
+    parse_bool(client.get(key)?)
 }
 
-fn is_true(value: &str) -> bool {
-    ["", "1", "on", "true"].contains(&value.to_ascii_lowercase().as_str())
+fn parse_bool(value: &str) -> Option<bool> {
+    match value.to_ascii_lowercase().as_str() {
+        "" | "1" | "on" | "true" => Some(true),
+        "0" | "off" | "false" => Some(false),
+        _ => None,
+    }
 }
 
 /// Returns true if the option file disables TLS, which overrides its certificate options.
@@ -125,10 +216,10 @@ pub fn is_tls_off(client: &ClientOptions) -> bool {
 }
 
 /// Converts the TLS settings of an option file to URL options. Accepts both the MySQL and the
-/// MariaDB option names.
+/// MariaDB option names. A certificate in the URL overrides `skip-ssl`.
 pub fn mysql_tls_options(
     client: &ClientOptions,
-    url_names_ca: bool,
+    url_names_certificate: bool,
 ) -> Vec<(&'static str, String)> {
     let is_off = is_tls_off(client);
     let verifies = bool_option(client, "ssl-verify-server-cert") == Some(true) && !is_off;
@@ -136,13 +227,7 @@ pub fn mysql_tls_options(
     let mode = mode.or_else(|| verifies.then(|| "VERIFY_IDENTITY".to_owned()));
     let roots = client.get("ssl-ca").or_else(|| client.get("ssl-capath"));
     let roots = roots.filter(|path| !is_off && !path.is_empty()).cloned();
-    let is_implied = ["ssl-cipher", "tls-version"]
-        .iter()
-        .any(|key| client.contains_key(*key));
-    // With a CA and no mode, the connector verifies the chain, which PREFERRED would turn off.
-    let prefers =
-        bool_option(client, "ssl").unwrap_or(is_implied) && roots.is_none() && !url_names_ca;
-    let mode = mode.or_else(|| prefers.then(|| "PREFERRED".to_owned()));
+    let mode = mode.or_else(|| (is_off && !url_names_certificate).then(|| "DISABLED".to_owned()));
     let options = [("ssl-mode", mode), ("ssl-ca", roots)].into_iter();
     options
         .filter_map(|(option, value)| Some((option, value?)))
@@ -214,21 +299,53 @@ mod tests {
     fn service_settings_come_from_its_section() {
         let text =
             "[shop2]\nhost=no\n[shop]\n# c\nhost=db1\nport=5433\nhost=db2\n\n[other]\nuser=u";
-        let shop = parse_pg_service(text, "shop").expect("the service is defined");
+        let shop = parse_pg_service(text, "shop")
+            .expect("valid")
+            .expect("the service is defined");
         assert_eq!(shop.get("host").map(String::as_str), Some("db1"));
         assert_eq!(shop.len(), 2);
-        assert_eq!(parse_pg_service(text, "sho"), None);
+        assert_eq!(parse_pg_service(text, "sho"), Ok(None));
     }
 
     #[test]
     fn only_client_groups_are_read() {
         let text = "[mysqld]\nuser=mysql\n[client]\nuser = app # me\npassword=\"a#b\\\"c\"\n;x=1\n[mysqldump]\nuser=no";
-        let client = parse_my_cnf(text);
-        let lookup = |key: &str| client.get(key).map(String::as_str);
-        assert_eq!(
-            (lookup("user"), lookup("password")),
-            (Some("app"), Some("a#b\"c"))
-        );
-        assert_eq!(client.len(), 2);
+        let expected = [("user", "app"), ("password", "a#b\"c")];
+        let expected = expected.map(|(key, value)| OptionLine::Setting(key.into(), value.into()));
+        assert_eq!(parse_my_cnf(text), Ok(expected.into()));
+    }
+
+    #[test]
+    fn invalid_service_lines_are_rejected() {
+        for line in [
+            "sslmode = require",
+            "sslmode require",
+            "sslmod=require",
+            "SSLMODE=require",
+        ] {
+            let text = format!("[shop]\n{line}\n[other]\nhost=db");
+            let rejected = parse_pg_service(&text, "shop").map_err(|invalid| invalid.number);
+            assert_eq!(rejected, Err(2), "{line}");
+            assert!(parse_pg_service(&text, "other").is_ok(), "{line}");
+        }
+    }
+
+    #[test]
+    fn invalid_option_lines_are_rejected() {
+        for (text, invalid_line) in [
+            ("ssl-mode=REQUIRED", Some(1)),
+            ("[client\nssl", Some(1)),
+            ("[client] ssl", Some(1)),
+            ("[client]\nssl-mode REQUIRED", Some(2)),
+            ("[client]\nssl-mode: REQUIRED", Some(2)),
+            ("[client]\nsslmode=REQUIRED", Some(2)),
+            ("[client]\nssl-verify-server-cert=yes", Some(2)),
+            ("!inclde /tls.cnf", Some(1)),
+            ("[client] # all\nloose-ssl-new=1\nno_beep", None),
+            ("[mysqld]\nnot for clients", None),
+        ] {
+            let number = parse_my_cnf(text).err().map(|invalid| invalid.number);
+            assert_eq!(number, invalid_line, "{text}");
+        }
     }
 }

@@ -1,10 +1,11 @@
 //! Fills in the connection settings that a URL omits, as `psql` and `mysql` do: from environment
 //! variables, service files, option files and password files.
 //!
-//! This applies only to commands that connect from this process; cluster workers use the job file's
-//! password references. Passwords are never added to URLs.
+//! URLs on the command line and in job files are resolved alike. Passwords are never added to URLs,
+//! and cluster workers use the job file's password references.
 
 mod file_parsers;
+mod raw_url;
 mod unsupported_security;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,12 +13,12 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
-use common::engine::server_url::{SESSION_ATTRS_OPTION, join_ports, split_hosts};
-use common::engine::url_encoding::encode_component;
+use common::engine::server_url::{SESSION_ATTRS_OPTION, split_hosts};
 use connector_base::ClientCertificate;
 use url::Url;
 
-use self::file_parsers::ClientOptions;
+use self::file_parsers::{ClientOptions, OptionLine};
+use self::raw_url::{DefaultParams, RawUrlParts};
 use super::endpoint_url::percent_decode;
 use crate::output;
 
@@ -80,17 +81,6 @@ pub struct ClientDefaults {
 pub struct ResolvedUrl {
     pub url: String,
     pub password: Option<String>,
-}
-
-/// Connection parameters found in the environment and in client files.
-#[derive(Default)]
-struct DefaultParams {
-    host: Option<String>,
-    port: Option<String>,
-    user: Option<String>,
-    database: Option<String>,
-    password: Option<String>,
-    options: Vec<(&'static str, String)>,
 }
 
 impl ClientDefaults {
@@ -199,7 +189,13 @@ impl ClientDefaults {
                 .as_ref()
                 .is_some_and(|host| host.starts_with('/'))
         {
-            known.options.extend(postgres_tls(typed, &find)?);
+            if !typed.has_option("sslmode") {
+                unsupported_security::check_postgres(
+                    &find,
+                    self.home_path(".postgresql/root.crl"),
+                )?;
+            }
+            known.options.extend(postgres_tls(typed, &find));
             known
                 .options
                 .extend(postgres_keepalive(typed, |key| settings.get(key).cloned()));
@@ -208,7 +204,7 @@ impl ClientDefaults {
     }
 
     fn mysql_defaults(&self, typed: &RawUrlParts) -> Result<DefaultParams, String> {
-        let client = self.mysql_options();
+        let client = self.mysql_options()?;
         let find = |key: &str, variable: &str| {
             let configured = client.get(key).cloned();
             configured.or_else(|| self.variable(variable))
@@ -242,8 +238,9 @@ impl ClientDefaults {
             if !is_socket && !typed.has_option("ssl-mode") && !file_parsers::is_tls_off(&client) {
                 unsupported_security::check_mysql(&client)?;
             }
+            let names_certificate = typed.has_option("ssl-ca") || typed.has_option("ssl-cert");
             let configured =
-                file_parsers::mysql_tls_options(&client, typed.has_option("ssl-ca")).into_iter();
+                file_parsers::mysql_tls_options(&client, names_certificate).into_iter();
             known
                 .options
                 .extend(configured.filter(|(option, _)| !typed.has_option(option)));
@@ -279,21 +276,26 @@ impl ClientDefaults {
         let paths = own
             .into_iter()
             .chain(system.map(|folder| folder.join("pg_service.conf")));
-        let mut texts = paths.filter_map(|path| read_text(&path));
-        let found = texts.find_map(|text| file_parsers::parse_pg_service(&text, name));
-        found.ok_or_else(|| {
-            format!("refers to service {name:?}, which is not defined in any pg_service.conf")
-        })
+        for path in paths {
+            let text = read_text(&path).unwrap_or_default();
+            let found = file_parsers::parse_pg_service(&text, name);
+            if let Some(settings) = found.map_err(|line| line.describe(&path))? {
+                return Ok(settings);
+            }
+        }
+        Err(format!(
+            "refers to service {name:?}, which is not defined in any pg_service.conf"
+        ))
     }
 
     /// Reads the MySQL and MariaDB client options. `~/.my.cnf` overrides the system-wide files.
-    fn mysql_options(&self) -> ClientOptions {
+    fn mysql_options(&self) -> Result<ClientOptions, String> {
         let machine = self.mysql_files.iter().map(PathBuf::from);
-        let all = machine.chain(self.home_path(".my.cnf"));
-        let texts: Vec<String> = all
-            .map(|file| read_option_file(&file, INCLUDE_DEPTH_MAX))
-            .collect();
-        file_parsers::parse_my_cnf(&texts.concat())
+        let mut settings = ClientOptions::new();
+        for file in machine.chain(self.home_path(".my.cnf")) {
+            read_option_file(&file, INCLUDE_DEPTH_MAX, &mut settings)?;
+        }
+        Ok(settings)
     }
 
     /// Returns the password that `psql` or `mysql` would use for a URL that has none. For a list of
@@ -314,7 +316,8 @@ impl ClientDefaults {
         let host = percent_decode(url.host_str()?).ok()?;
         let host = host.trim_matches(['[', ']']);
         if ["mysql", "mariadb"].contains(&url.scheme()) {
-            let client = self.mysql_options();
+            // Resolving the URL has reported an invalid file.
+            let client = self.mysql_options().unwrap_or_default();
             // Use the option file's password only for the user and host that the file names.
             let is_match = |key: &str, actual: &str| {
                 client
@@ -369,10 +372,11 @@ fn read_if_secure(path: &Path, forbidden_mode: u32, why: &str) -> Option<String>
 }
 
 /// Reads a file, replacing invalid UTF-8. The native clients read bytes, so an invalid byte must
-/// affect only the value that contains it.
+/// affect only the value that contains it. A byte order mark would hide the first line.
 fn read_text(path: &Path) -> Option<String> {
     let bytes = std::fs::read(path).ok()?;
-    Some(String::from_utf8_lossy(&bytes).into_owned())
+    let text = String::from_utf8_lossy(&bytes);
+    Some(text.trim_start_matches('\u{feff}').to_owned())
 }
 
 /// Returns true if a password from `file` was valid UTF-8. Prints a warning otherwise.
@@ -432,10 +436,7 @@ fn postgres_keepalive(
 fn postgres_tls(
     typed: &RawUrlParts,
     find: &dyn Fn(&str, &str) -> Option<String>,
-) -> Result<Vec<(&'static str, String)>, String> {
-    if !typed.has_option("sslmode") {
-        unsupported_security::check_postgres(find)?;
-    }
+) -> Vec<(&'static str, String)> {
     let legacy = find("requiressl", "PGREQUIRESSL").filter(|value| value == "1");
     let mode = find("sslmode", "PGSSLMODE").or(legacy.map(|_| "require".to_owned()));
     let found = [
@@ -447,7 +448,7 @@ fn postgres_tls(
         ),
     ];
     let files = [find("sslcert", "PGSSLCERT"), find("sslkey", "PGSSLKEY")];
-    Ok(found
+    found
         .into_iter()
         .filter(|(option, _)| !typed.has_option(option))
         .filter_map(|(option, value)| Some((option, value?)))
@@ -456,154 +457,38 @@ fn postgres_tls(
             ["sslcert", "sslkey"],
             files,
         ))
-        .collect())
+        .collect()
 }
 
-/// Reads a MySQL option file and expands its include directives. Like the native clients, skips
-/// world-writable files.
-fn read_option_file(file: &Path, depth: u32) -> String {
-    let Some(text) = read_if_secure(file, 0o002, "it is world-writable") else {
-        return String::new();
-    };
-    // Each file starts outside any option group.
-    let (mut content, mut group) = ("[]\n".to_owned(), "[]");
-    for line in text.lines().map(str::trim) {
-        if line.starts_with('[') {
-            group = line;
+/// Adds the client options of a MySQL option file and its included files to `settings`. The last
+/// value of a repeated key wins. Like the native clients, skips world-writable files.
+fn read_option_file(file: &Path, depth: u32, settings: &mut ClientOptions) -> Result<(), String> {
+    let text = read_if_secure(file, 0o002, "it is world-writable").unwrap_or_default();
+    for line in file_parsers::parse_my_cnf(&text).map_err(|line| line.describe(file))? {
+        let included = match line {
+            OptionLine::Setting(key, value) => {
+                settings.insert(key, value);
+                continue;
+            }
+            OptionLine::Include(file) => vec![file],
+            OptionLine::IncludeDir(folder) => option_files_in(&folder),
+        };
+        for file in included.iter().filter(|_| depth > 0) {
+            read_option_file(file, depth - 1, settings)?;
         }
-        for file in included_files(line).into_iter().filter(|_| depth > 0) {
-            content.push_str(&read_option_file(&file, depth - 1));
-            content.push_str(&format!("{group}\n"));
-        }
-        content.push_str(&format!("{line}\n"));
     }
-    content
+    Ok(())
 }
 
-/// Returns the files that an `!include` or `!includedir` line refers to.
-fn included_files(line: &str) -> Vec<PathBuf> {
-    if let Some(file) = line.strip_prefix("!include ") {
-        return vec![PathBuf::from(file.trim())];
-    }
-    let Some(folder) = line.strip_prefix("!includedir ") else {
-        return Vec::new();
-    };
-    let entries = std::fs::read_dir(folder.trim()).into_iter().flatten();
+/// Returns the files that `!includedir` reads from `folder`.
+fn option_files_in(folder: &Path) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(folder).into_iter().flatten();
     let paths = entries.flatten().map(|entry| entry.path());
     let mut files: Vec<PathBuf> = paths
         .filter(|path| path.extension().is_some_and(|end| end == "cnf"))
         .collect();
     files.sort_unstable();
     files
-}
-
-/// The components of a URL after `://`, exactly as the user wrote them.
-struct RawUrlParts {
-    userinfo: String,
-    /// The host, including the port if one was given.
-    host: String,
-    /// The port, if the URL has a port but no host.
-    port: String,
-    database: String,
-    options: Vec<String>,
-}
-
-impl RawUrlParts {
-    fn parse(rest: &str) -> RawUrlParts {
-        let (location, query) = rest.split_once('?').unwrap_or((rest, ""));
-        let (authority, database) = location.split_once('/').unwrap_or((location, ""));
-        let (info, host) = authority.rsplit_once('@').unwrap_or(("", authority));
-        let (host, port) = match host.strip_prefix(':') {
-            Some(port) => ("", port),
-            None => (host, ""),
-        };
-        let options = query.split('&').filter(|option| !option.is_empty());
-        RawUrlParts {
-            userinfo: info.to_owned(),
-            host: host.to_owned(),
-            port: port.to_owned(),
-            database: database.to_owned(),
-            options: options.map(str::to_owned).collect(),
-        }
-    }
-
-    /// Returns true if the URL may contain an unescaped password, in which case its components are
-    /// unreliable.
-    fn is_ambiguous(&self) -> bool {
-        let parts = [&self.userinfo, &self.database];
-        let options = self.options.iter().any(|option| !option.contains('='));
-        parts.iter().any(|part| part.contains('@')) || options
-    }
-
-    fn has_option(&self, option: &str) -> bool {
-        let is_it = |one: &String| one.split('=').next() == Some(option);
-        self.options.iter().any(is_it)
-    }
-
-    fn take_option(&mut self, option: &str) -> Option<String> {
-        let start = format!("{option}=");
-        let at = { self.options.iter() }.position(|one| one.starts_with(&start))?;
-        let value = self.options.remove(at);
-        percent_decode(&value[start.len()..]).ok()
-    }
-
-    /// Returns true if the URL specifies neither a host nor a socket.
-    fn lacks_host(&self) -> bool {
-        self.host.is_empty() && !self.has_option("host") && !self.has_option("socket")
-    }
-
-    fn with_defaults(mut self, known: DefaultParams) -> Result<String, String> {
-        if self.userinfo.is_empty() {
-            self.userinfo = known
-                .user
-                .as_deref()
-                .map(encode_component)
-                .unwrap_or_default();
-        }
-        let mut options = known.options;
-        if self.host.is_empty() {
-            let port = match self.port.as_str() {
-                "" => known.port.unwrap_or_default(),
-                typed => typed.to_owned(),
-            };
-            let bracketed = |host: &str| match host {
-                address if address.contains(':') => format!("[{address}]"),
-                name => name.to_owned(),
-            };
-            let hosts = match known.host {
-                Some(folder) if folder.starts_with('/') => {
-                    options.push(("host", folder));
-                    "localhost".to_owned()
-                }
-                Some(hosts) => Vec::from_iter(hosts.split(',').map(bracketed)).join(","),
-                None => "localhost".to_owned(),
-            };
-            self.host =
-                join_ports(&hosts, &port).ok_or("has different numbers of hosts and ports")?;
-        }
-        if self.database.is_empty() {
-            self.database = known
-                .database
-                .as_deref()
-                .map(encode_component)
-                .unwrap_or_default();
-        }
-        let more = options.into_iter().map(|(key, value)| {
-            let value = encode_component(&value).replace("%2F", "/");
-            format!("{key}={value}")
-        });
-        self.options.extend(more);
-        let at = if self.userinfo.is_empty() { "" } else { "@" };
-        let query = if self.options.is_empty() {
-            String::new()
-        } else {
-            format!("?{}", self.options.join("&"))
-        };
-        Ok(format!(
-            "{}{at}{}/{}{query}",
-            self.userinfo, self.host, self.database
-        ))
-    }
 }
 
 /// Returns URL options for the client certificate and key in `files`, unless the URL sets its own.
@@ -618,10 +503,7 @@ fn client_certificate_options(
     }
     let [certificate, key] = files.clone().map(|file| file.map(PathBuf::from));
     if let Err(why) = ClientCertificate::of(certificate, key) {
-        output::print_note(
-            false,
-            &format!("connecting without a client certificate: {why}"),
-        );
+        warn_once(format!("connecting without a client certificate: {why}"));
         return Vec::new();
     }
     let named = options.into_iter().zip(files);
@@ -716,7 +598,7 @@ mod tests {
             "h:5432:*:u:of h\nlocalhost:*:*:*:here\n",
             0o600,
         );
-        let shared = "user = nobody\n[client]\nuser = other\nport = 3307\nssl-ca = /ca\n[mysqld]\n";
+        let shared = "[client]\nuser = other\nport = 3307\nssl-ca = /ca\n[mysqld]\n";
         let folder = home.path().join("conf.d");
         std::fs::create_dir(&folder).expect("ours");
         write(&folder, "shared.cnf", shared, 0o644);
@@ -758,12 +640,36 @@ mod tests {
     }
 
     #[test]
+    fn byte_order_mark_and_crlf_do_not_hide_settings() {
+        let home = tempfile::tempdir().expect("a folder");
+        for (name, text) in [
+            (".pg_service.conf", "[s]\r\nsslmode=require\r\n"),
+            (".my.cnf", "[client]\r\nssl-mode=REQUIRED\r\n"),
+            (".pgpass", "db:*:*:*:p\r\n"),
+        ] {
+            write(home.path(), name, &format!("\u{feff}{text}"), 0o600);
+        }
+        let known = defaults_for(home.path(), &[]);
+        for (typed, url) in [
+            (
+                "postgres://u@db/d?service=s",
+                "postgres://u@db/d?sslmode=require",
+            ),
+            ("mysql://u@db/d", "mysql://u@db/d?ssl-mode=REQUIRED"),
+        ] {
+            assert_eq!(known.resolve_url(typed).expect(typed).url, url);
+        }
+        assert_eq!(known.password("postgres://u@db/d").as_deref(), Some("p"));
+    }
+
+    #[test]
     fn tls_requirements_apply_to_explicit_hosts() {
         let home = tempfile::tempdir().expect("a folder");
         let known = defaults_for(home.path(), &[("PGSSLMODE", "require"), ("PGPORT", "5433")]);
         let resolve = |typed: &str| known.resolve_url(typed).expect(typed).url;
         for (typed, url) in [
             ("u@db/d", "u@db/d?sslmode=require"),
+            ("u@srv@db/d", "u@srv@db/d?sslmode=require"),
             ("u@db/d?sslmode=disable", "u@db/d?sslmode=disable"),
             ("u@/d?host=/run/pg", "u@localhost:5433/d?host=/run/pg"),
         ] {
@@ -780,7 +686,8 @@ mod tests {
             ("ssl\nssl-verify-server-cert", "?ssl-mode=VERIFY_IDENTITY"),
             ("host=db\nssl_ca=/ca.pem", "?ssl-ca=/ca.pem"),
             ("host=other\nssl-mode=REQUIRED", ""),
-            ("skip-ssl\nssl-verify-server-cert", ""),
+            ("skip-ssl\nssl-verify-server-cert", "?ssl-mode=DISABLED"),
+            ("ssl", ""),
         ] {
             write(
                 home.path(),

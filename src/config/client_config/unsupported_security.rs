@@ -1,6 +1,8 @@
 //! Rejects security requirements in the environment and in client files that Sterna cannot enforce. Ignoring them
 //! would make a connection weaker than requested. A TLS mode in the URL overrides them.
 
+use std::path::PathBuf;
+
 use super::file_parsers::ClientOptions;
 
 /// PostgreSQL security settings that Sterna cannot enforce: the service key, the environment
@@ -18,8 +20,14 @@ const POSTGRES: [(&str, &str, &[&str]); 5] = [
 ];
 
 /// Rejects PostgreSQL security settings that Sterna cannot enforce. `find` looks up a service key,
-/// then an environment variable.
-pub fn check_postgres(find: &dyn Fn(&str, &str) -> Option<String>) -> Result<(), String> {
+/// then an environment variable. libpq reads the revocation list `default_crl` if it exists.
+pub fn check_postgres(
+    find: &dyn Fn(&str, &str) -> Option<String>,
+    default_crl: Option<PathBuf>,
+) -> Result<(), String> {
+    if let Some(file) = default_crl.filter(|file| file.exists()) {
+        return Err(rejection(&file.to_string_lossy(), "sslmode"));
+    }
     for (key, variable, satisfied) in POSTGRES {
         let value = find(key, variable).unwrap_or_default().to_ascii_lowercase();
         if !value.is_empty() && !satisfied.contains(&value.as_str()) {
