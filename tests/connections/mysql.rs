@@ -20,11 +20,13 @@ async fn start(client: &Client) -> (MariadbServer, String) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn option_files_turn_on_tls_and_verification() {
+async fn tls_is_the_default_and_option_files_turn_on_verification() {
     let client = Client::new().await;
     let (server, url) = start(&client).await;
     for (options, error) in [
+        ("", None),
         ("ssl", None),
+        ("ssl-mode VERIFY_CA", Some("ST1001")),
         ("skip-ssl\n[mysql]\nloose-ssl", None),
         ("ssl\nssl-ca=ca.crt", None),
         ("ssl\nssl-ca=other.crt", TLS_FAILED),

@@ -118,6 +118,16 @@ async fn a_named_ca_replaces_the_system_roots() {
         .await;
     configure(&server, &client, "other-name.crt", "hostssl", "trust").await;
     client.expect(&chain_only, &trusted, TLS_FAILED).await;
+    // As in libpq, the default CA file makes `require` verify the chain.
+    std::fs::create_dir(client.path(".postgresql")).expect("writable");
+    for (ca, error) in [("ca.crt", None), ("other.crt", TLS_FAILED)] {
+        std::fs::copy(client.path(ca), client.path(".postgresql/root.crt")).expect("copied");
+        client
+            .expect(&format!("{url}?sslmode=require"), &[], error)
+            .await;
+    }
+    client.write(".postgresql/root.crl", "");
+    client.expect(&url, &[], Some("ST1001")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -135,6 +135,18 @@ impl Proxy {
         }
     }
 
+    /// Returns the URL through this proxy of a database on its server. MySQL's TLS is turned off,
+    /// because it would hide the patterns that trigger faults.
+    pub fn readable_url(&self, direct: &str) -> String {
+        let server = self.settings.server_port.load(Ordering::SeqCst);
+        let url = direct.replace(&format!(":{server}/"), &format!(":{}/", self.port));
+        if !url.starts_with("mysql://") {
+            return url;
+        }
+        let separator = if url.contains('?') { '&' } else { '?' };
+        format!("{url}{separator}ssl-mode=DISABLED")
+    }
+
     /// Forwards new connections to another local port, as a virtual IP address does after a
     /// failover. Open connections stay with their server.
     pub fn switch_to(&self, port: u16) {

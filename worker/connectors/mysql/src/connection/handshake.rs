@@ -58,8 +58,9 @@ const BULK_CAPABILITIES: CapabilityFlags = CapabilityFlags::CLIENT_PROTOCOL_41
     .union(CapabilityFlags::CLIENT_PLUGIN_AUTH)
     .union(CapabilityFlags::CLIENT_CONNECT_WITH_DB);
 
-/// Whether the last successful fallback used TLS, by endpoint and mode. Servers log and count each failed attempt.
-static NEGOTIATED: Mutex<BTreeMap<(String, MysqlSslMode), bool>> = Mutex::new(BTreeMap::new());
+/// Whether the server at each address offered TLS in its last greeting. The driver must choose before the greeting,
+/// and servers log and count each abandoned attempt.
+static OFFERS_TLS: Mutex<BTreeMap<String, bool>> = Mutex::new(BTreeMap::new());
 
 /// The resolved connection settings of an endpoint.
 #[derive(Clone)]
@@ -122,12 +123,11 @@ impl MysqlConnectOptions {
     }
 
     fn starts_encrypted(&self) -> bool {
-        let negotiated = NEGOTIATED.lock().unwrap_or_else(PoisonError::into_inner);
-        let last = negotiated.get(&(self.name(), self.mode)).copied();
-        last.unwrap_or(!matches!(
-            self.mode,
-            MysqlSslMode::Unspecified | MysqlSslMode::Disabled
-        ))
+        let offers = OFFERS_TLS.lock().unwrap_or_else(PoisonError::into_inner);
+        match self.mode {
+            MysqlSslMode::Preferred => offers.get(&self.address()) != Some(&false),
+            mode => mode != MysqlSslMode::Disabled,
+        }
     }
 
     /// Calls `open` with or without TLS, and again the other way if the mode allows it and the server demands it.
@@ -142,10 +142,7 @@ impl MysqlConnectOptions {
             Ok(connection) => return Ok(connection),
             Err(error) => error,
         };
-        let is_optional = matches!(
-            self.mode,
-            MysqlSslMode::Unspecified | MysqlSslMode::Preferred
-        );
+        let is_optional = self.mode == MysqlSslMode::Preferred;
         match &first {
             error if lacks_tls(error) && is_optional => {}
             error if lacks_tls(error) => return Err(tls::not_offered_error().into()),
@@ -158,20 +155,18 @@ impl MysqlConnectOptions {
             _ => return Err(first),
         }
         let second = Box::pin(open(!encrypt, password)).await;
-        let connection = second.map_err(|second| match (&first, &second) {
+        second.map_err(|second| match (&first, &second) {
             // The likely cause is a wrong password, which a failure to set up TLS must not hide.
             (Error::Server(error), Error::Io(_) | Error::Driver(_))
                 if error.code == ACCESS_DENIED =>
             {
                 first
             }
+            _ if needs_cleartext(&second) => cleartext_refused_error(),
             _ if lacks_tls(&second) && needs_cleartext(&first) => cleartext_refused_error(),
             _ if lacks_tls(&second) => first,
             _ => second,
-        })?;
-        let mut negotiated = NEGOTIATED.lock().unwrap_or_else(PoisonError::into_inner);
-        negotiated.insert((self.name(), self.mode), !encrypt);
-        Ok(connection)
+        })
     }
 
     async fn open_driver(&self, encrypt: bool, password: Option<&str>) -> Result<Conn> {
@@ -244,11 +239,16 @@ impl MysqlConnectOptions {
 
     async fn open_wire(
         &self,
-        encrypt: bool,
+        needs_tls: bool,
         password: Option<&str>,
     ) -> Result<AuthenticatedConnection> {
-        let (wire, greeting) = self.open_socket(encrypt).await?;
+        let (wire, greeting) = self.open_socket(needs_tls).await?;
         let greeting = ParseBuf(&greeting).parse::<HandshakePacket>(())?;
+        // The server may have started to offer TLS since its last greeting.
+        let offers_tls = greeting
+            .capabilities()
+            .contains(CapabilityFlags::CLIENT_SSL);
+        let encrypt = offers_tls && self.mode != MysqlSslMode::Disabled;
         let mut wanted = BULK_CAPABILITIES;
         wanted.set(CapabilityFlags::CLIENT_COMPRESS, self.compress);
         let capabilities = greeting.capabilities() & wanted;
@@ -297,7 +297,10 @@ impl MysqlConnectOptions {
         let offered = ParseBuf(&greeting)
             .parse::<HandshakePacket>(())?
             .capabilities();
-        if needs_tls && !offered.contains(CapabilityFlags::CLIENT_SSL) {
+        let offers_tls = offered.contains(CapabilityFlags::CLIENT_SSL);
+        let mut offers = OFFERS_TLS.lock().unwrap_or_else(PoisonError::into_inner);
+        offers.insert(self.address(), offers_tls);
+        if needs_tls && !offers_tls {
             return Err(DriverError::NoClientSslFlagFromServer.into());
         }
         Ok((wire, greeting))

@@ -5,10 +5,8 @@ use std::path::PathBuf;
 use connector_base::shared::tls::{ClientCertificate, TlsConfig, TlsVerification, TrustRoots};
 
 /// The value of `ssl-mode`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MysqlSslMode {
-    /// TLS only if the server or the account requires it.
-    Unspecified,
     Disabled,
     /// TLS if the server offers it.
     Preferred,
@@ -34,19 +32,19 @@ impl MysqlSslMode {
         })
     }
 
-    /// Returns the effective mode and TLS settings. Without a mode, a CA implies verification and a
-    /// client certificate implies TLS. A Unix socket is never encrypted.
+    /// Returns the effective mode and TLS settings. The default is `VERIFY_CA` with a CA, and
+    /// `PREFERRED` without one. A Unix socket is never encrypted.
     pub fn resolve(
-        self,
+        given: Option<MysqlSslMode>,
         authorities: Vec<PathBuf>,
         client: Option<ClientCertificate>,
         is_socket: bool,
     ) -> (MysqlSslMode, TlsConfig) {
-        let mode = match self {
+        let mode = match given {
             _ if is_socket => MysqlSslMode::Disabled,
-            MysqlSslMode::Unspecified if !authorities.is_empty() => MysqlSslMode::VerifyCa,
-            MysqlSslMode::Unspecified if client.is_some() => MysqlSslMode::Preferred,
-            mode => mode,
+            Some(mode) => mode,
+            None if authorities.is_empty() => MysqlSslMode::Preferred,
+            None => MysqlSslMode::VerifyCa,
         };
         let verify = match mode {
             MysqlSslMode::VerifyCa => TlsVerification::Chain,

@@ -32,20 +32,21 @@ pub(crate) struct PgTlsSettings {
 
 impl TlsOptions {
     /// Validates the TLS parameters and applies defaults. Certificate files that the URL does not
-    /// name are taken from the worker's environment variables. The error describes the invalid
-    /// parameter.
+    /// name are taken from the worker's environment variables, and the CA finally from
+    /// `~/.postgresql/root.crt`. The error describes the invalid parameter.
     pub(super) fn resolve(self) -> Result<PgTlsSettings, String> {
         let variable = |name| {
             std::env::var_os(name)
                 .filter(|value| !value.is_empty())
                 .map(PathBuf::from)
         };
+        let default_root = variable("HOME").map(|home| home.join(".postgresql/root.crt"));
+        let root = self.root_certificate.or_else(|| variable("PGSSLROOTCERT"));
+        let root = root.or_else(|| default_root.filter(|file| file.exists()));
         let (mut encryption, mut verify) = match self.mode.as_deref().unwrap_or("prefer") {
             "disable" => (SecurityPolicy::Disable, TlsVerification::Nothing),
             "allow" | "prefer" => (SecurityPolicy::Prefer, TlsVerification::Nothing),
-            "require" if self.root_certificate.is_none() => {
-                (SecurityPolicy::Require, TlsVerification::Nothing)
-            }
+            "require" if root.is_none() => (SecurityPolicy::Require, TlsVerification::Nothing),
             "require" | "verify-ca" => (SecurityPolicy::Require, TlsVerification::Chain),
             "verify-full" => (SecurityPolicy::Require, TlsVerification::ChainAndName),
             other => {
@@ -55,7 +56,7 @@ impl TlsOptions {
                 ));
             }
         };
-        let roots = match self.root_certificate.or_else(|| variable("PGSSLROOTCERT")) {
+        let roots = match root {
             None => TrustRoots::Public,
             Some(path) if path == Path::new("system") => TrustRoots::System,
             Some(path) => TrustRoots::Named(vec![path]),

@@ -32,7 +32,8 @@ pub(crate) fn classify_handshake_error(error: io::Error, host: &str) -> io::Erro
         Some(cause) => tls_error(
             format!("the TLS handshake failed: {cause}"),
             "enable TLS 1.3, or TLS 1.2 with ECDHE and AES-GCM or ChaCha20, on the server; its key must be RSA (2048 \
-             bits or more), P-256, P-384 or Ed25519",
+             bits or more), P-256, P-384 or Ed25519; or connect without encryption, with sslmode=disable or \
+             ssl-mode=DISABLED in the URL",
         ),
     }
 }

@@ -68,7 +68,7 @@ fn parse_single_host(url: &str, password: Password) -> Result<(MysqlConnectOptio
         return Err(usage("the database name is missing"));
     }
     let (mut no_infile, mut compress, mut socket) = (false, false, None);
-    let (mut mode, mut roots) = (MysqlSslMode::Unspecified, Vec::new());
+    let (mut mode, mut roots) = (None, Vec::new());
     let (mut certificate, mut secret) = (None, None);
     for (key, value) in url.query_pairs() {
         match (key.as_ref(), value.as_ref()) {
@@ -76,7 +76,7 @@ fn parse_single_host(url: &str, password: Password) -> Result<(MysqlConnectOptio
             ("local-infile", "off") => no_infile = true,
             ("local-infile", "on") | ("storage-engine", "keep" | "innodb") => {}
             ("compress", "on" | "off") => compress = value == "on",
-            ("ssl-mode", text) => mode = MysqlSslMode::parse(text).map_err(usage)?,
+            ("ssl-mode", text) => mode = Some(MysqlSslMode::parse(text).map_err(usage)?),
             ("ssl-ca", path) => roots.push(PathBuf::from(path)),
             ("ssl-cert", path) => certificate = Some(PathBuf::from(path)),
             ("ssl-key", path) => secret = Some(PathBuf::from(path)),
@@ -91,7 +91,7 @@ fn parse_single_host(url: &str, password: Password) -> Result<(MysqlConnectOptio
         }
     }
     let own = ClientCertificate::of(certificate, secret).map_err(|why| usage(&why))?;
-    let (mode, tls) = mode.resolve(roots, own, socket.is_some());
+    let (mode, tls) = MysqlSslMode::resolve(mode, roots, own, socket.is_some());
     let options = MysqlConnectOptions {
         host,
         port,
@@ -131,7 +131,9 @@ mod tests {
     }
 
     #[test]
-    fn ssl_ca_implies_certificate_verification() {
+    fn tls_is_preferred_and_ssl_ca_implies_verification() {
+        let plain = parse_host("mysql://u@h/db").expect("valid");
+        assert_eq!(plain.options.mode, MysqlSslMode::Preferred);
         let host = parse_host("mysql://u@h/db?ssl-ca=/ca.pem").expect("valid");
         assert_eq!(host.options.tls.verify, TlsVerification::Chain);
         assert_eq!(host.options.mode, MysqlSslMode::VerifyCa);
