@@ -68,8 +68,8 @@ pub struct CoordinatorConfig {
     pub join: Vec<String>,
     pub bootstrap_expect: usize,
     pub limits: Limits,
-    /// Accept requests only from processes of the same operating system user or root. Requires a
-    /// loopback listen address.
+    /// Accept requests only from processes of the same operating system user or root, whatever the
+    /// [`AccessConfig`] allows, and require the dashboard's token for the metrics.
     pub owner_only: bool,
     /// Number of Raft log entries between snapshots.
     pub snapshot_every: u64,
@@ -80,6 +80,9 @@ pub struct CoordinatorConfig {
 pub struct AccessConfig {
     /// Encrypts and authenticates all connections.
     pub tls: Option<ClusterTls>,
+    /// Without TLS, serve every user and listen on any address. Otherwise a coordinator without TLS
+    /// serves only its own operating system user and root, on loopback.
+    pub allows_plaintext: bool,
     /// The token that grants the role `operate` on the dashboard of a coordinator without TLS.
     pub dashboard_token: Option<String>,
     /// Host names, besides its own, under which the dashboard is served without TLS.
@@ -100,6 +103,10 @@ pub enum StartError {
         "other nodes cannot connect to the wildcard address {0}: specify --advertise HOST:PORT"
     )]
     NoAdvertise(String),
+    #[error(
+        "{0} is not a loopback address, and without TLS anyone who reaches it could control the cluster"
+    )]
+    Unprotected(String),
     #[error(transparent)]
     Raft(#[from] raft::StartError),
 }
@@ -109,6 +116,11 @@ impl StartError {
     pub fn failure(&self) -> Failure {
         let code = match self {
             StartError::Listen { .. } | StartError::NoAdvertise(_) => Code::Usage,
+            StartError::Unprotected(_) => {
+                return Failure::new(Code::Usage, self.to_string())
+                    .fix("create certificates with `sterna tls init`, and set --tls-dir")
+                    .fix("if you trust every user of the network, add --allow-plaintext");
+            }
             StartError::Raft(raft::StartError::DirBusy(_)) => Code::StateDirBusy,
             StartError::Raft(raft::StartError::Another { owner, .. }) => {
                 let fix = format!(
@@ -148,15 +160,19 @@ pub async fn start(
     access: AccessConfig,
 ) -> Result<Coordinator, StartError> {
     let tls = access.tls.clone();
-    let grpc = bind_listener(&config.listen, |socket| {
+    let owner_only = config.owner_only || (tls.is_none() && !access.allows_plaintext);
+    let grpc = bind_listener(&config.listen, owner_only, |socket| {
         Listener::for_grpc(socket, tls.clone())
     })
     .await?;
     let grpc_address = grpc.address();
     let http = match &config.http {
-        Some(address) => {
-            Some(bind_listener(address, |socket| Listener::for_http(socket, tls.clone())).await?)
-        }
+        Some(address) => Some(
+            bind_listener(address, owner_only, |socket| {
+                Listener::for_http(socket, tls.clone())
+            })
+            .await?,
+        ),
         None => None,
     };
     let advertise = advertise_address(&config, grpc_address)?;
@@ -190,7 +206,7 @@ pub async fn start(
     let mut servers = vec![tokio::spawn(serve_grpc(
         shared.clone(),
         grpc,
-        (inbox, config.owner_only),
+        (inbox, owner_only),
         close.clone(),
     ))];
     let http_address = http.as_ref().map(Listener::address);
@@ -237,13 +253,19 @@ async fn maintain_tls(shared: CoordinatorContext) {
 
 async fn bind_listener(
     address: &str,
+    loopback_only: bool,
     listen: impl FnOnce(TcpListener) -> std::io::Result<Listener>,
 ) -> Result<Listener, StartError> {
-    let bind = async { listen(TcpListener::bind(address).await?) };
-    bind.await.map_err(|source| StartError::Listen {
+    let failed = |source| StartError::Listen {
         address: address.to_owned(),
         source,
-    })
+    };
+    let resolved = Vec::from_iter(tokio::net::lookup_host(address).await.map_err(failed)?);
+    if loopback_only && !resolved.iter().all(|socket| socket.ip().is_loopback()) {
+        return Err(StartError::Unprotected(address.to_owned()));
+    }
+    let socket = TcpListener::bind(resolved.as_slice()).await;
+    socket.and_then(listen).map_err(failed)
 }
 
 /// Returns the configured advertise address, or else the listen host with the port that was

@@ -82,7 +82,8 @@ pub struct GlobalArgs {
     #[arg(long, global = true, value_name = "DIR", env = "STERNA_TLS_DIR")]
     #[arg(hide_env_values = true, help_heading = GLOBAL_HEADING)]
     pub tls_dir: Option<PathBuf>,
-    /// With --tls-dir, also connect to and admit peers without TLS, while a cluster moves to TLS
+    /// Let a coordinator without TLS serve other users and hosts; with --tls-dir, also connect to
+    /// and admit peers without TLS
     #[arg(long, global = true, env = "STERNA_ALLOW_PLAINTEXT", value_parser = BoolishValueParser::new())]
     #[arg(hide_env_values = true, hide_short_help = true, help_heading = GLOBAL_HEADING)]
     pub allow_plaintext: bool,

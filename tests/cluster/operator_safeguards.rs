@@ -70,6 +70,30 @@ async fn data_directory_of_another_coordinator_is_identified() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_coordinator_without_tls_listens_only_on_loopback() {
+    let dir = TestDir::new();
+    for (listen, http) in [("0.0.0.0:0", "127.0.0.1:0"), ("127.0.0.1:0", "0.0.0.0:0")] {
+        let args = [
+            "coordinator",
+            "--name",
+            "c1",
+            "--data-dir",
+            "c1",
+            "--listen",
+            listen,
+            "--http",
+            http,
+        ];
+        let refused = Sterna::new(dir.path(), &args).run().await;
+        assert!(
+            refused.stderr.contains("ST1001") && refused.stderr.contains("--allow-plaintext"),
+            "{refused}"
+        );
+        assert!(!dir.path().join("c1").exists());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn worker_logs_the_unreachable_coordinator_address() {
     let dir = TestDir::new();
     let address = format!("127.0.0.1:{}", free_port());
@@ -108,7 +132,7 @@ async fn events_show_worker_names() {
 /// A job reads files with the permissions of the user who runs it, so other local users must not
 /// submit or view jobs.
 #[tokio::test(flavor = "multi_thread")]
-async fn embedded_coordinator_rejects_other_local_users() {
+async fn coordinators_without_tls_reject_other_local_users() {
     use std::os::unix::fs::PermissionsExt;
     if !is_root() {
         report_skip("running as another user requires root");
@@ -136,12 +160,26 @@ async fn embedded_coordinator_rejects_other_local_users() {
     std::fs::copy(sterna_command::binary(), &binary).expect("copied");
     let open = std::fs::Permissions::from_mode(0o755);
     std::fs::set_permissions(dir.path(), open).expect("ours");
-    let mut other = tokio::process::Command::new(binary);
-    other.args(["-C", &address, "jobs"]).current_dir("/");
-    let refused = other.uid(65_534).gid(65_534).output().await.expect("run");
-    let stderr = String::from_utf8_lossy(&refused.stderr);
-    assert_eq!(refused.status.code(), Some(4), "{stderr}");
-    assert!(stderr.contains("user who started it"), "{stderr}");
+    let (private, shared) = tokio::join!(
+        Cluster::start(1, 0),
+        Cluster::with_env(1, 0, &[("STERNA_ALLOW_PLAINTEXT", "true")])
+    );
+    for (address, exit_code) in [
+        (address.clone(), 4),
+        (private.addresses(), 4),
+        (shared.addresses(), 0),
+    ] {
+        let mut other = tokio::process::Command::new(&binary);
+        other.args(["-C", &address, "jobs"]).current_dir("/");
+        let result = other.uid(65_534).gid(65_534).output().await.expect("run");
+        let stderr = String::from_utf8_lossy(&result.stderr);
+        assert_eq!(result.status.code(), Some(exit_code), "{stderr}");
+        assert_eq!(
+            stderr.contains("user who started it"),
+            exit_code != 0,
+            "{stderr}"
+        );
+    }
     let own = Sterna::new(dir.path(), &["-C", &address, "jobs"])
         .ok()
         .await;

@@ -16,7 +16,7 @@ image:
   pullSecrets: []
 
 tls:
-  # Without TLS, every pod that reaches a coordinator controls the cluster.
+  # false implies --allow-plaintext: every pod that reaches a coordinator controls the cluster.
   enabled: true
   # Secrets with ca.crt and either ROLE.crt and ROLE.key, or tls.crt and tls.key.
   # Default: NAME-coordinator-tls and NAME-worker-tls.

@@ -31,6 +31,7 @@ pub async fn run(args: CoordinatorArgs, global: &GlobalArgs, mut signals: Signal
         .transpose()?;
     let access = AccessConfig {
         tls,
+        allows_plaintext: global.allow_plaintext,
         dashboard_token: token.clone(),
         http_hosts: args.http_host.clone(),
         allowed_webhooks: restricts_webhooks.then(|| args.allow_webhook.clone()),

@@ -58,6 +58,7 @@ spec:
             - {{ printf "--allow-webhook=%s" . | quote }}
             {{- end }}
             {{- if not .Values.tls.enabled }}
+            - --allow-plaintext
             - --http-host={{ prepend .Values.coordinator.httpHosts (include "sterna.serviceHosts" .) | join "," }}
             {{- end }}
           {{- include "sterna.container" $coordinator | nindent 10 }}

@@ -144,7 +144,11 @@ impl Cluster {
         let coordinator = &self.coordinators[index];
         let data = self.dir.file(&coordinator.name);
         let sterna = match &coordinator.netns {
-            Some(netns) => Sterna::in_netns(netns, self.dir.path(), &["coordinator"]),
+            Some(netns) => Sterna::in_netns(
+                netns,
+                self.dir.path(),
+                &["coordinator", "--allow-plaintext"],
+            ),
             None => self.process(&["coordinator"]),
         };
         let sterna = sterna
