@@ -166,8 +166,7 @@ impl<'a> Operand<'a> {
             _ => return None,
         };
         match self.kind()? {
-            ValueKind::Signed | ValueKind::Unsigned => Some(value),
-            ValueKind::WholeDecimal => (value.unsigned_abs() < 1 << 53).then_some(value),
+            ValueKind::Signed | ValueKind::Unsigned | ValueKind::WholeDecimal => Some(value),
             ValueKind::Boolean | ValueKind::Text => None,
         }
     }

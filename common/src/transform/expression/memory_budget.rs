@@ -125,7 +125,8 @@ fn is_metered(call: &CallExpr) -> bool {
         && METERED.iter().any(|(name, _)| *name == call.func_name)
 }
 
-fn wrap(node: &mut IdedExpr, function: &str, more_args: &[IdedExpr]) {
+/// Replaces `node` with a call of `function`, whose first argument it becomes.
+pub(super) fn wrap(node: &mut IdedExpr, function: &str, more_args: &[IdedExpr]) {
     let mut args = vec![std::mem::take(node)];
     args.extend_from_slice(more_args);
     node.expr = Expr::Call(CallExpr {
@@ -136,7 +137,7 @@ fn wrap(node: &mut IdedExpr, function: &str, more_args: &[IdedExpr]) {
 }
 
 /// The subexpressions that the user wrote; a call's receiver comes first.
-fn children(node: &mut IdedExpr) -> Vec<&mut IdedExpr> {
+pub(super) fn children(node: &mut IdedExpr) -> Vec<&mut IdedExpr> {
     match &mut node.expr {
         Expr::Call(call) => call
             .target

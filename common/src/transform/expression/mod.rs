@@ -4,6 +4,7 @@
 
 mod complexity;
 pub(crate) mod computed_column;
+mod exact_numbers;
 mod hash_functions;
 mod memory_budget;
 
@@ -86,6 +87,8 @@ pub struct Expression {
     direct_columns: Vec<ColumnBinding>,
     /// The columns referenced as `row["name"]` or `row.name`.
     row_columns: Vec<ColumnBinding>,
+    /// The decimal columns that are also read as text. See [`exact_numbers`].
+    exact_columns: Vec<ColumnBinding>,
     sample_result: Option<Value>,
 }
 
@@ -118,11 +121,14 @@ impl Expression {
                 })
                 .collect()
         };
+        let mut exact = Vec::new();
+        exact_numbers::rewrite(&mut program, (text, source), &mut exact)?;
         let is_slow = memory_budget::compiles_regexes_in_loop(&mut program, false);
         memory_budget::instrument(&mut program);
         let mut expression = Expression {
             direct_columns: bound(&names.columns),
             row_columns: bound(&names.row_columns),
+            exact_columns: bound(&exact),
             program,
             sample_result: None,
         };
@@ -134,8 +140,9 @@ impl Expression {
         {
             return Ok(expression);
         }
-        match expression.evaluate_with(memory_budget::TRIAL_BYTES, |column| {
-            Ok(sample_value(&column.canonical))
+        let sample = |column: &ColumnBinding| Ok(sample_value(&column.canonical));
+        match expression.evaluate_with(memory_budget::TRIAL_BYTES, sample, |_| {
+            Some(b"1".as_slice())
         }) {
             Err(EvalError::TypeMismatch(what) | EvalError::OverBudget(what)) => return Err(what),
             Err(EvalError::Other(_)) => {}
@@ -164,17 +171,17 @@ impl Expression {
             .uses()
             .filter_map(|index| cells.get(index).copied().flatten());
         let budget_bytes = memory_budget::row_budget_bytes(used.map(<[u8]>::len).sum());
-        let value = self.evaluate_with(budget_bytes, |bound| {
-            match cells.get(bound.index).copied().flatten() {
-                None => Ok(Value::Null),
-                Some(cell) => cell_to_cel_value(&bound.canonical, cell).ok_or_else(|| {
-                    format!(
-                        "the value of column {} cannot be converted for use in an expression",
-                        bound.name
-                    )
-                }),
-            }
-        });
+        let cell = |bound: &ColumnBinding| cells.get(bound.index).copied().flatten();
+        let convert = |bound: &ColumnBinding| match cell(bound) {
+            None => Ok(Value::Null),
+            Some(cell) => cell_to_cel_value(&bound.canonical, cell).ok_or_else(|| {
+                format!(
+                    "the value of column {} cannot be converted for use in an expression",
+                    bound.name
+                )
+            }),
+        };
+        let value = self.evaluate_with(budget_bytes, convert, cell);
         value.map_err(|failed| match failed {
             EvalError::TypeMismatch(what)
             | EvalError::OverBudget(what)
@@ -187,15 +194,23 @@ impl Expression {
         matches!(self.eval(cells), Ok(Value::Bool(true)))
     }
 
-    fn evaluate_with(
+    fn evaluate_with<'c>(
         &self,
         budget_bytes: usize,
         value: impl Fn(&ColumnBinding) -> Result<Value, String>,
+        cell: impl Fn(&ColumnBinding) -> Option<&'c [u8]>,
     ) -> Result<Value, EvalError> {
         let mut context = Context::with_env(Arc::clone(cel_environment()));
         for bound in &self.direct_columns {
             let value = value(bound).map_err(EvalError::Other)?;
             context.add_variable_from_value(bound.name.as_str(), value);
+        }
+        for bound in &self.exact_columns {
+            let text = cell(bound).map(String::from_utf8_lossy);
+            let digits = text.map(|text| Arc::new(exact_numbers::digits(&text).to_owned()));
+            let name = format!("{}{}", exact_numbers::DIGITS_PREFIX, bound.name);
+            context
+                .add_variable_from_value(name.as_str(), digits.map_or(Value::Null, Value::String));
         }
         if !self.row_columns.is_empty() {
             let mut row = Vec::new();
@@ -343,6 +358,7 @@ fn cel_environment() -> &'static Arc<Env> {
             .expect("the standard environment has no strings extension yet");
         memory_budget::register(&mut env);
         hash_functions::register(&mut env);
+        exact_numbers::register(&mut env);
         Arc::new(env)
     })
 }
