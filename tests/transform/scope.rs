@@ -502,7 +502,7 @@ async fn a_cutover_names_missing_parents_outside_the_job() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_filtered_table_does_not_select_its_unfiltered_children() {
+async fn a_filtered_table_does_not_select_its_children() {
     let (lab, source, target) = tenants(Kind::Postgres).await;
     source.exec(&["CREATE TABLE child () INHERITS (t)"]).await;
     target.exec(&["DROP TABLE IF EXISTS t"]).await;

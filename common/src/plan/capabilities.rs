@@ -50,9 +50,10 @@ impl TablePlan {
         self.has_filter() || self.hides_values()
     }
 
-    pub(super) fn hides_values(&self) -> bool {
-        let hides = |it: &ColumnRule| it.drop || it.mask.is_some() || !it.null_if.is_empty();
-        self.rule.iter().flat_map(|rule| &rule.columns).any(hides)
+    /// Returns whether a rule masks, drops or nullifies values. Such a table has a fixed column list.
+    pub fn hides_values(&self) -> bool {
+        let mut columns = self.rule.iter().flat_map(|rule| &rule.columns);
+        columns.any(ColumnRule::hides_values)
     }
 
     /// Returns whether a rule changes key values, so that a target key may not find its source row.

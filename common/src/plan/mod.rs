@@ -36,7 +36,7 @@ use self::page_split_selection::HeapLayouts;
 use self::partitioner::{TableSplit, bucket_count, partition_count};
 use self::strategy::PlanStrategy;
 pub use self::table_reload_planning::with_planned_rules;
-use self::table_reload_planning::{merge_tables, without_dropped_tables};
+use self::table_reload_planning::{merge_tables, with_effective_rules, without_dropped_tables};
 use crate::base::error_code::{Code, Failure};
 use crate::base::id::{PartitionNo, TableNo};
 use crate::base::limits;
@@ -318,10 +318,12 @@ impl Plan {
 }
 
 /// Returns whether the job uses snapshot mode: the follow mode is automatic, CDC is unavailable,
-/// and a consistent copy is required.
+/// and a consistent copy or a snapshot is requested.
 fn reads_snapshot(spec: &JobSpec, log: Option<&CdcAvailability>) -> bool {
     let lacks_cdc = log.is_some_and(|log| *log != CdcAvailability::Usable);
-    spec.follow == FollowMode::Auto && lacks_cdc && !spec.allow_changing_source
+    spec.follow == FollowMode::Auto
+        && lacks_cdc
+        && (spec.snapshot.always || !spec.allow_changing_source)
 }
 
 /// Resolves the requested follow mode against the availability of the source's change log.
@@ -396,10 +398,10 @@ pub fn build_plan_among(
     let mut notes = Notes::default();
     notes.append(&mut catalog.notes);
     notes.extend(catalog.findings.hazards.iter().cloned());
-    table_schema::reject_mask_leaks(&catalog, spec)?;
+    let spec = &with_effective_rules(spec, &catalog, others, &mut notes)?;
     let heaps = HeapLayouts::from_catalog(&catalog);
     let generated = generated_columns::GeneratedColumns::find(&catalog);
-    prepare_canonical_reads(&mut catalog, spec, others);
+    prepare_canonical_reads(&mut catalog, spec);
     let snapshot = reads_snapshot(spec, catalog.log.as_ref());
     let follow = resolve_follow_mode(spec, catalog.log.take(), &mut notes)?;
     let spec = &with_derived_rules(spec, &catalog, others)?;
@@ -452,8 +454,8 @@ pub fn build_plan_among(
     finish_partitioning(plan, heaps, spec, writers)
 }
 
-/// Returns the job with the rules of its planned tables, the filters that table partitions inherit,
-/// and the renames that match existing tables.
+/// Returns the job with the filters of table partitions and shards, and the renames that match
+/// existing tables.
 fn with_derived_rules(
     spec: &JobSpec,
     catalog: &Catalog,
@@ -461,7 +463,7 @@ fn with_derived_rules(
 ) -> Result<JobSpec, Failure> {
     let sources = Vec::from_iter(catalog.tables.iter().map(|table| &table.schema));
     let existing = catalog.there.as_ref().map_or(&[][..], |it| &it.tables);
-    let mut spec = with_planned_rules(spec, others, &sources);
+    let mut spec = spec.clone();
     scope::inherit_filters(&mut spec, catalog.source.engine, &sources, others)?;
     scope::add_shard_filters(&mut spec, catalog.source.engine, &sources, others)?;
     Ok(naming::add_case_renames(
@@ -495,11 +497,8 @@ fn finish_partitioning(
     Ok(plan)
 }
 
-/// Adapts each source table to the way it is read for the target engine. The rules of the planned tables
-/// (`others`) have followed renames.
-fn prepare_canonical_reads(catalog: &mut Catalog, spec: &JobSpec, others: &[TablePlan]) {
-    let sources = Vec::from_iter(catalog.tables.iter().map(|table| &table.schema));
-    let spec = &with_planned_rules(spec, others, &sources);
+/// Adapts each source table to the way it is read for the target engine.
+fn prepare_canonical_reads(catalog: &mut Catalog, spec: &JobSpec) {
     let (from, to) = (catalog.source.engine, catalog.target.engine);
     for table in &mut catalog.tables {
         mapping::prepare_canonical_read(&mut table.schema, spec, from, to);

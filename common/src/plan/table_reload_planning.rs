@@ -6,12 +6,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::data_loss::Loss;
 use super::loss_acceptance::LossAcceptance;
 use super::{Plan, TablePlan};
+use crate::base::error_code::Failure;
 use crate::base::glob_pattern::{Pattern, escape};
 use crate::base::id::TableNo;
 use crate::schema::difference::{ColumnOrigin, ColumnOrigins};
+use crate::schema::inventory::Notes;
 use crate::schema::{Catalog, InspectedTable, PartitionRole, TableSchema};
 use crate::spec::job::{DriftMode, JobSpec};
-use crate::spec::transform_rules::{ColumnRule, index_rules};
+use crate::spec::transform_rules::{ColumnRule, InheritedRule, TableRule, index_rules};
+use crate::transform::table_schema;
 
 impl Plan {
     /// Records what the target of table `no` loses with the definition `new`.
@@ -158,6 +161,9 @@ impl Plan {
                     rule.columns.push(planned.clone());
                 }
             }
+            if let Some(planned) = current {
+                rule.inherit(planned);
+            }
             spec.rules.push(rule);
         }
         spec
@@ -217,26 +223,74 @@ pub(super) fn without_dropped_tables<'a>(
 }
 
 /// Returns the job with the rules that its tables were planned with, including renames added to
-/// match existing target tables.
+/// match existing target tables. The job's rules for columns that `tables` have gained stay.
 pub fn with_planned_rules(
     spec: &JobSpec,
     planned: &[TablePlan],
     tables: &[&TableSchema],
 ) -> JobSpec {
     let mut spec = spec.clone();
-    let names: BTreeSet<String> = tables.iter().map(|table| table.full_name()).collect();
+    let current = BTreeMap::from_iter(tables.iter().map(|table| (table.full_name(), *table)));
     let mut indexes = index_rules(&spec.rules);
-    let rules = planned.iter().filter_map(|table| table.rule.as_ref());
-    for rule in rules.filter(|rule| names.contains(&rule.table)) {
-        match indexes.get(&rule.table) {
-            Some(at) => spec.rules[*at].clone_from(rule),
-            None => {
-                indexes.insert(rule.table.clone(), spec.rules.len());
-                spec.rules.push(rule.clone());
-            }
-        }
+    for table in planned {
+        let Some((rule, now)) =
+            { table.rule.as_ref() }.and_then(|rule| Some((rule, current.get(&rule.table)?)))
+        else {
+            continue;
+        };
+        let at = *indexes.entry(rule.table.clone()).or_insert_with(|| {
+            spec.rules.push(TableRule::default());
+            spec.rules.len() - 1
+        });
+        let stated = std::mem::replace(&mut spec.rules[at], rule.clone());
+        let is_new = |name: &str| {
+            now.column(name).is_some()
+                && table.source.column(name).is_none()
+                && rule.of(name).is_none()
+        };
+        let added = stated
+            .columns
+            .into_iter()
+            .filter(|column| is_new(&column.column));
+        spec.rules[at].columns.extend(added);
     }
     spec
+}
+
+/// Returns the job with the planned and inherited rules of the catalog's tables, after checking that
+/// no generated column defeats a mask. `others` were planned earlier.
+pub(super) fn with_effective_rules(
+    spec: &JobSpec,
+    catalog: &Catalog,
+    others: &[TablePlan],
+    notes: &mut Notes,
+) -> Result<JobSpec, Failure> {
+    let sources = Vec::from_iter(catalog.tables.iter().map(|table| &table.schema));
+    let names = BTreeSet::from_iter(sources.iter().map(|table| table.full_name()));
+    let inherited = &catalog.findings.inherited_rules;
+    let is_planned = |rule: &&InheritedRule| names.contains(&rule.table);
+    // The tables that a backup chain copies again may reference its other tables.
+    let is_needed = |rule: &&InheritedRule| is_planned(rule) || spec.copies_for_chain();
+    let mut spec =
+        with_planned_rules(spec, others, &sources).inherit(inherited.iter().filter(is_needed));
+    // CDC plans changed tables without an inspection.
+    if others.iter().any(TablePlan::hides_data) {
+        let rest = others.iter().map(|table| &table.source);
+        let rest = rest.filter(|table| !names.contains(&table.full_name()));
+        let rest = Vec::from_iter(rest);
+        let whole = with_planned_rules(&spec, others, &rest);
+        let all = sources.iter().chain(&rest).copied();
+        let inherited = whole.inherited_rules(catalog.source.engine, all);
+        spec = spec.inherit(inherited.iter().filter(is_planned));
+    }
+    notes.extend(inherited.iter().filter(is_planned).map(|rule| {
+        let columns = rule.columns.iter().map(|column| column.column.as_str());
+        let parts = Vec::from_iter(rule.filter.iter().map(|_| "row selection").chain(columns));
+        let (table, parts) = (&rule.table, parts.join(", "));
+        format!("{table} inherits the rule for {parts} from a parent or referenced table")
+    }));
+    table_schema::reject_mask_leaks(catalog, &spec)?;
+    Ok(spec)
 }
 
 /// Merges `tables` into `others`, replacing tables of the same name. Also returns the resulting

@@ -2,6 +2,7 @@
 //! parsing.
 
 pub mod cast;
+pub(crate) mod column_rule;
 pub mod endpoint;
 pub mod group;
 pub mod job;

@@ -10,8 +10,9 @@ use super::cast::{self, Cast, CastClause};
 use super::group::GroupMember;
 use crate::base::glob_pattern::Pattern;
 use crate::row::conversion::Zone;
-use crate::schema::{CanonicalType, Column, StoredForm, TableSchema};
+use crate::schema::{CanonicalType, Column, TableSchema};
 
+pub use super::column_rule::{ColumnRule, InheritedRule, Mask, Trim};
 pub use crate::base::secret_ref::SecretRef;
 
 /// The transformation rule for one table.
@@ -137,62 +138,19 @@ impl ColumnRule {
         self.cast = Some(Cast::new(self.cast_type(), Some(clause)).to_string());
     }
 
+    /// Returns whether the rule keeps values from the target.
+    pub fn hides_values(&self) -> bool {
+        self.drop || self.mask.is_some() || !self.null_if.is_empty()
+    }
+
     /// Returns whether the rule changes values by trim, null_if or mask.
     pub fn changes_values(&self) -> bool {
         self.trim.is_some() || !self.null_if.is_empty() || self.mask.is_some()
     }
 }
 
-/// The transformation rule for one column. Its steps run in this order: encoding, trim, null_if,
-/// mask, cast.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ColumnRule {
-    /// The name of the source column.
-    pub column: String,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub rename: Option<String>,
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub drop: bool,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub trim: Option<Trim>,
-    /// Values that become NULL, compared as canonical text.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub null_if: Vec<String>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub mask: Option<Mask>,
-    /// The native target type and the conversion, as a [`Cast`].
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub cast: Option<String>,
-    /// The form of the source values, such as the unit of a duration.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub stored_as: Option<StoredForm>,
-    /// The real encoding of the source text. It overrides that of the job.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub encoding: Option<String>,
-}
-
-/// The sides of a string from which white space is removed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Trim {
-    Both,
-    Left,
-    Right,
-}
-
 /// Length in characters of a value masked by hashing.
 pub(crate) const HASH_CHARS: u32 = 64;
-
-/// The method of masking a column's values. NULL stays NULL.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Mask {
-    /// Replace each value with the lower-case hexadecimal HMAC-SHA-256 of its canonical text, keyed
-    /// with the salt. Equal values stay equal, even across tables.
-    Hash { salt: SecretRef },
-    /// Replace every value with the same string.
-    Redact { with: String },
-}
 
 /// An additional target column whose values are computed from the source row.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

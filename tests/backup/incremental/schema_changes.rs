@@ -168,6 +168,32 @@ async fn masked_table_stays_masked_in_its_new_copy() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_referencing_table_keeps_its_inherited_mask_and_key_in_its_new_copy() {
+    let chain = ChainFixture::new(Kind::Postgres, TWO_TABLES).await;
+    let schema = "CREATE TABLE c (id int PRIMARY KEY, a int REFERENCES a, n int); \
+        INSERT INTO a VALUES (77, 0); INSERT INTO c VALUES (1, 77, 0)";
+    chain.source.exec(&[schema]).await;
+    let rules = chain.lab.dir.file("job.toml");
+    let (source, archive) = (&chain.source.url, &chain.archive.url);
+    let job = format!(
+        "name = 'masked'\nsource.url = '{source}'\ntarget.url = '{archive}'\n[[table]]\nname = 'a'\n\
+         column = [{{ name = 'id', mask = {{ hash = {{ salt = {{ env = 'SALT' }} }} }} }}]\n"
+    );
+    std::fs::write(&rules, job).expect("writable");
+    let create = ["backup", "create", "-f", &rules, "--full-every", "7d"];
+    chain.sterna(&create).env("SALT", "pepper").ok().await;
+    chain
+        .source
+        .exec(&["ALTER TABLE c ALTER n TYPE text"])
+        .await;
+    chain.sterna(&create).env("SALT", "pepper").ok().await;
+    let (restore, restored) = chain.restore(&[]).await;
+    restore.expect_ok();
+    let is_masked = "SELECT length(c.a) = 64 FROM c, pg_constraint WHERE conname = 'c_a_fkey'";
+    assert_eq!(restored.query_bool(is_masked).await, Ok(true));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn table_is_copied_when_modify_replaces_values() {
     let chain = ChainFixture::new(Kind::Mariadb, TWO_TABLES).await;
     let source = &chain.source;

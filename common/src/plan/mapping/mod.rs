@@ -324,7 +324,7 @@ fn map_within_engine(
                 inheritance.parents.join(", ")
             );
             mapping.omit(Omission::new(
-                "inheritance",
+                "parent of",
                 &source.full_name(),
                 source.native_ddl.as_deref().unwrap_or_default(),
                 note,

@@ -4,6 +4,7 @@
 //! difference. The scope is a function of the plan, so all workers agree on it.
 
 mod claims;
+mod inherited_rules;
 mod partitions;
 mod predicate;
 mod shard_filters;

@@ -122,14 +122,13 @@ impl JobSpec {
         taken.map(|at| names[at].clone()).collect()
     }
 
-    /// Returns the tables whose rules filter rows or hide values. Inheritance children do not inherit
-    /// such a rule.
+    /// Returns the tables whose rules filter rows or hide values.
     pub fn tables_with_hidden_data(&self) -> BTreeSet<&str> {
         let rules = self.rules.iter().filter(|rule| {
             let mut columns = rule.columns.iter();
             rule.filter.is_some()
                 || rule.is_shard_rule()
-                || columns.any(|it| it.drop || it.mask.is_some() || !it.null_if.is_empty())
+                || columns.any(|column| column.hides_values())
         });
         rules.map(|rule| rule.table.as_str()).collect()
     }
@@ -164,11 +163,12 @@ impl JobSpec {
             .any(|glob| Pattern::stored(glob).is_match(table))
     }
 
-    /// Returns whether an existing target object must be kept even if it differs. A restore of
-    /// selected tables must not revert the types and routines that they share with newer tables,
+    /// Returns whether an existing target object must be kept even if it differs. A job for
+    /// selected tables must not replace the types and routines that they share with other tables,
     /// and a shard or a database with other tenants has its own series of keys.
     pub fn leaves_alone(&self, object: &SchemaObject) -> bool {
-        const ROUTINES: [&str; 6] = [
+        const UNOWNED_KINDS: [&str; 7] = [
+            "pragma",
             "function",
             "procedure",
             "package",
@@ -176,8 +176,8 @@ impl JobSpec {
             "library",
             "event",
         ];
-        let is_shared =
-            object.stage == ObjectStage::BeforeTables || ROUTINES.contains(&object.kind.as_str());
+        let is_shared = object.stage == ObjectStage::BeforeTables
+            || UNOWNED_KINDS.contains(&object.kind.as_str());
         let has_own_series = object.kind == "sequence"
             && self.has_filters()
             && (self.shares_tables()
@@ -190,6 +190,7 @@ impl JobSpec {
         has_own_series
             || (object.is_administrative() && !is_replaced)
             || (self.restores_some() && (is_shared || object.optional))
+            || (self.recreates_some() && is_shared)
     }
 
     /// Returns whether a non-table object is neither excluded nor beyond the job's part of the
@@ -217,7 +218,7 @@ impl JobSpec {
         };
         (self.large_objects || (self.include.is_empty() && self.rules.is_empty()))
             && self.reload.is_none()
-            && !matches!(self.chain, Some(BackupChainRole::CopiesFor(_)))
+            && !self.copies_for_chain()
             && !self.exclude.iter().any(excludes)
     }
 
@@ -225,6 +226,19 @@ impl JobSpec {
     /// A masked or filtered copy must not have access to them.
     pub fn copies_secrets(&self) -> bool {
         self.rules.is_empty() && !self.source.is_archive() && !self.target.is_archive()
+    }
+
+    /// Returns whether the job recreates only the tables that the user has selected.
+    pub fn recreates_some(&self) -> bool {
+        self.target_mode == TargetMode::Recreate
+            && !self.include.is_empty()
+            && self.loads_live_database()
+    }
+
+    /// Returns whether the job copies some tables of a backup chain again. It keeps the rules of all
+    /// tables, which the copied ones may inherit.
+    pub(crate) fn copies_for_chain(&self) -> bool {
+        matches!(self.chain, Some(BackupChainRole::CopiesFor(_)))
     }
 
     /// Returns whether the job restores only selected tables from an archive.

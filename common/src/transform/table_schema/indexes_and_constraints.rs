@@ -4,7 +4,7 @@
 use crate::engine::type_name_parser::contains_word;
 use crate::plan::naming::ParentTableIndex;
 use crate::schema::inventory::{Consequence, Item, Notes, Reason};
-use crate::schema::{Engine, ForeignKey, Index, TableSchema};
+use crate::schema::{CanonicalType, Engine, ForeignKey, Index, TableSchema};
 use crate::spec::job::JobSpec;
 use crate::spec::transform_rules::{ColumnRule, Mask, TableRule};
 use crate::sql::condition;
@@ -231,7 +231,14 @@ pub(crate) fn adjust_foreign_keys<'a>(
         let own = rule_of(source);
         let mut touched = false;
         shaped.foreign_keys.retain_mut(|key| {
-            let other = parents.of(key, source).map_or(&none, rule_of);
+            let parent = parents.of(key, source);
+            let in_chain = || {
+                rules
+                    .get(key.parent().to_string().as_str())
+                    .copied()
+                    .filter(|_| spec.copies_for_chain())
+            };
+            let other = parent.map(rule_of).or_else(in_chain).unwrap_or(&none);
             if let Some(why) = broken_foreign_key_reason(own, other, key) {
                 notes.list(
                     omitted("foreign key", &key.name, &source.full_name()).with_note(format!(
@@ -243,6 +250,9 @@ pub(crate) fn adjust_foreign_keys<'a>(
                 touched = true;
                 return false;
             }
+            notes.list_all(
+                parent.and_then(|parent| hashed_spellings(engine, (source, key), (parent, other))),
+            );
             let before = key.clone();
             for name in &mut key.columns {
                 rename_column(own, name);
@@ -271,6 +281,32 @@ pub(crate) fn adjust_foreign_keys<'a>(
             shaped.native_ddl = None;
         }
     }
+}
+
+/// Returns an item if `key` references a hashed column that ignores case. Two spellings of one value
+/// get different hashes, and not every target validates a new foreign key.
+fn hashed_spellings(
+    engine: Engine,
+    (table, key): (&TableSchema, &ForeignKey),
+    (parent, rule): (&TableSchema, &TableRule),
+) -> Option<Item> {
+    let column = key.references_columns.iter().find(|name| {
+        let mask = rule.of(name).and_then(|change| change.mask.as_ref());
+        matches!(mask, Some(Mask::Hash { .. }))
+            && parent.column(name).is_some_and(|column| {
+                matches!(column.canonical, CanonicalType::Text { .. })
+                    && engine.dialect().case_folding(parent, column).is_some()
+            })
+    })?;
+    let (kind, table) = ("case-insensitive match of foreign key", table.full_name());
+    let name = format!("{} on {table}", key.name);
+    let note = format!(
+        "{table}: foreign key {} references the hashed column {column}, which ignores case: a row \
+         that spells the value differently loses its parent",
+        key.name
+    );
+    let item = Item::omitted(kind, &name, Reason::Unsupported, Consequence::Integrity);
+    Some(item.with_parent(table).with_note(note))
 }
 
 /// Returns the reason why the rules make a foreign key invalid, if they do.

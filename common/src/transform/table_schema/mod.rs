@@ -2,6 +2,7 @@
 //! dropped, masked or computed, and keys, indexes and dependent objects are adjusted. All errors in
 //! the rules are reported together.
 
+pub(crate) mod database_references;
 mod indexes_and_constraints;
 mod objects;
 mod rule_validation;

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::database_references::{redirect_to_target, unredirected_item};
 use crate::engine::{RenameOutcome, type_name_parser};
 use crate::plan::mapping::find_source_cast;
 use crate::plan::naming;
@@ -154,13 +155,11 @@ fn rename_schemas(
                 _ => other,
             },
         };
+        notes.list_all(redirect_to_target(&mut object, spec));
         match renamed {
             RenameOutcome::Whole => retained.push(object),
             RenameOutcome::ButTheBody => {
-                notes.push(format!(
-                    "{named}: its body references a schema that has a different name on the \
-                     target; update the body there manually"
-                ));
+                notes.list(unredirected_item(&object, "a schema that the job renames"));
                 retained.push(object);
             }
             RenameOutcome::Unclear => {

@@ -37,6 +37,7 @@ pub(crate) async fn adapt_tables(
     let Some(dynamic) = &engine_formats(engine).dynamic_typing else {
         return Ok(notes);
     };
+    let spec = &spec.with_inherited_rules(engine, tables);
     let rules = spec.rules_by_table();
     let hidden = |column: &Column| engine.dialect().is_hidden(column);
     let mut renumbered = Vec::new();

@@ -60,6 +60,7 @@ pub(crate) async fn adapt_tables(
     spec: &JobSpec,
 ) -> Result<Vec<String>> {
     let mut notes = Vec::new();
+    let spec = &spec.with_inherited_rules(Engine::Sqlite, tables);
     let mut renumbered = Vec::new();
     let same_engine = spec.target.engine() == Some(Engine::Sqlite);
     for table in tables {

@@ -1,0 +1,170 @@
+//! Makes the triggers, routines and events of a copy refer to the copy's database. A server that has
+//! databases instead of schemas stores their bodies as written, so `shop.stock` would still name the
+//! source.
+//!
+//! A name is replaced only if it is certain to mean the database. Any other case is reported.
+
+use crate::engine::type_name_parser::contains_word;
+use crate::plan::naming;
+use crate::schema::inventory::{Consequence, Item, Reason};
+use crate::schema::{Engine, SchemaObject};
+use crate::spec::job::JobSpec;
+use crate::sql::lexer::{CommentStyle, Syntax, Token, TokenKind};
+
+const KINDS_WITH_BODIES: [&str; 6] = [
+    "trigger",
+    "function",
+    "procedure",
+    "event",
+    "package",
+    "package body",
+];
+
+/// Replaces the source's database with the target's in the body of `object`. Returns the item that the
+/// user must accept if the body may still name the source.
+pub(crate) fn redirect_to_target(object: &mut SchemaObject, spec: &JobSpec) -> Option<Item> {
+    if !KINDS_WITH_BODIES.contains(&object.kind.as_str()) {
+        return None;
+    }
+    let (engine, from, to) = database_rename(spec)?;
+    let definition = object.statements.last_mut()?;
+    let (rewritten, is_certain) = replace_database(engine, definition, &from, &to);
+    *definition = rewritten;
+    (!is_certain).then(|| unredirected_item(object, &format!("database {from}")))
+}
+
+/// Returns the item for an object whose body may still refer to `original`, such as `database shop`.
+pub(super) fn unredirected_item(object: &SchemaObject, original: &str) -> Item {
+    let kind = format!("renaming in the body of {}", object.kind);
+    let note = format!(
+        "{} may still refer to {original}, and so read or change the original instead of the copy",
+        object.title()
+    );
+    Item::omitted(
+        &kind,
+        &object.name,
+        Reason::Unsupported,
+        Consequence::Results,
+    )
+    .with_note(note)
+}
+
+/// Returns the engine and the names of the database on both sides, if they differ. A job for several
+/// databases keeps their names.
+fn database_rename(spec: &JobSpec) -> Option<(Engine, String, String)> {
+    let engine = spec.source.engine()?;
+    let is_backup = spec.target.is_archive() && spec.purpose.is_migration();
+    let has_several = spec.source.databases().is_some() || spec.target.databases().is_some();
+    if engine.facts().has_schemas || spec.target.engine()? != engine || is_backup || has_several {
+        return None;
+    }
+    let from = naming::default_schema(&spec.source)?;
+    let mapped = naming::schema_in_target(spec, None, engine, engine).ok()?;
+    let to = mapped.or_else(|| naming::default_schema(&spec.target))?;
+    (from != to).then_some((engine, from, to))
+}
+
+/// Returns `sql` with the qualifier `to` instead of `from`, and whether no other use of `from` can
+/// mean the database.
+fn replace_database(engine: Engine, sql: &str, from: &str, to: &str) -> (String, bool) {
+    let syntax = Syntax {
+        comments: CommentStyle::Versioned(&[]),
+        ..engine.syntax()
+    };
+    let is_significant =
+        |token: &Token<'_>| !matches!(token.kind, TokenKind::Whitespace | TokenKind::Comment);
+    let tokens = Vec::from_iter(syntax.tokens(sql).filter(is_significant));
+    let has_keyword = |keyword| tokens.iter().any(|token| token.is_keyword(keyword));
+    let is_at = |at: usize, symbol| tokens.get(at).is_some_and(|token| token.is_symbol(symbol));
+    if has_keyword("JAVASCRIPT") {
+        return (sql.to_owned(), !sql.contains(&format!("{from}.")));
+    }
+    // With ANSI_QUOTES, the lexer takes a quoted name for a string.
+    let is_named = |at: &usize| {
+        let token = &tokens[*at];
+        token.value().eq_ignore_ascii_case(from) && !token.text.starts_with('\'')
+    };
+    let (qualifiers, others): (Vec<usize>, Vec<usize>) = (1..tokens.len())
+        .filter(is_named)
+        .filter(|at| !is_at(at + 1, '@') && !is_at(at - 1, '@'))
+        .partition(|at| is_at(at + 1, '.') && !is_at(at - 1, '.'));
+    // `shop.id` is a column if the body also has a table, an alias or a row of that name.
+    let may_be_table = !others.is_empty() || ["new", "old"].contains(&&*from.to_lowercase());
+    let is_in_string =
+        |token: &Token<'_>| token.kind == TokenKind::String && contains_word(token.text, from);
+    let mut is_certain = !(has_keyword("EXECUTE") && tokens.iter().any(is_in_string));
+    let (mut rewritten, mut copied) = (String::new(), 0);
+    for at in qualifiers {
+        let token = &tokens[at];
+        let is_database = !may_be_table || is_at(at + 3, '.') || is_at(at + 3, '(');
+        // Only some servers ignore the case of a database's name.
+        if is_database && token.value() == from {
+            rewritten += &sql[copied..token.start];
+            rewritten += &spell_like(token, to);
+            copied = token.end();
+        } else {
+            is_certain = false;
+        }
+    }
+    (rewritten + &sql[copied..], is_certain)
+}
+
+/// Quotes `name` if it or the replaced `token` needs that, so that a failback restores the original text.
+fn spell_like(token: &Token<'_>, name: &str) -> String {
+    let is_plain = name.starts_with(|first: char| first.is_ascii_alphabetic())
+        && name
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+    match token.text.chars().next() {
+        Some('"') => format!("\"{}\"", name.replace('"', "\"\"")),
+        _ if is_plain && !token.is_quoted() => name.to_owned(),
+        _ => format!("`{}`", name.replace('`', "``")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_certain_references_are_replaced() {
+        for (body, expected, is_certain) in [
+            (
+                "DO CALL shop.f(); DELETE t FROM t, `shop`.u",
+                "DO CALL copy.f(); DELETE t FROM t, `copy`.u",
+                true,
+            ),
+            (
+                "DEFINER=`shop`@`%` x SELECT * FROM \"shop\".t",
+                "DEFINER=`shop`@`%` x SELECT * FROM \"copy\".t",
+                true,
+            ),
+            (
+                "SELECT shop.shop.id, shop.f(1) FROM shop",
+                "SELECT copy.shop.id, copy.f(1) FROM shop",
+                true,
+            ),
+            (
+                "SELECT 'shop.t' FROM shop -- shop.t",
+                "SELECT 'shop.t' FROM shop -- shop.t",
+                true,
+            ),
+            (
+                "SELECT shop.id FROM t shop",
+                "SELECT shop.id FROM t shop",
+                false,
+            ),
+            ("DELETE FROM SHOP.t", "DELETE FROM SHOP.t", false),
+            (
+                "EXECUTE IMMEDIATE 'DO shop.f()'",
+                "EXECUTE IMMEDIATE 'DO shop.f()'",
+                false,
+            ),
+        ] {
+            let replaced = replace_database(Engine::Mysql, body, "shop", "copy");
+            assert_eq!(replaced, (expected.to_owned(), is_certain));
+        }
+        let quoted = replace_database(Engine::Mysql, "CALL shop.f()", "shop", "shop-2");
+        assert_eq!(quoted.0, "CALL `shop-2`.f()");
+    }
+}
