@@ -359,22 +359,28 @@ async fn a_table_that_is_altered_again_before_its_sync_is_not_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_table_that_resembles_a_masked_one_is_reported() {
-    let lab = TestEnv::new(&[Kind::Sqlite]).await.expect("available");
-    let source = lab.database(Kind::Sqlite, "similar").await;
-    let target = lab.database(Kind::Sqlite, "similar_copy").await;
-    let schema = "PRAGMA journal_mode = WAL
-        CREATE TABLE person (id int PRIMARY KEY, mail text)
-        CREATE TABLE tag (id int PRIMARY KEY, name text)
-        CREATE TABLE twin (id int PRIMARY KEY, mail text)";
-    run(&source, schema).await;
-    let rule = "table=[{ name = 'person', column = [{ name = 'mail', drop = true }] }]";
-    let check = Sterna::new(lab.dir.path(), &["check", &source.url, &target.url]);
-    let output = check
-        .args(&["--follow", "--set", rule, "-o", "json"])
-        .run()
-        .await;
-    assert!(output.stdout.contains("hides data: twin\""), "{output}");
+async fn a_new_column_of_a_masked_table_needs_a_rule() {
+    const RULE: &str =
+        "table=[{ name = 'person', column = [{ name = 'mail', mask = { redact = 'x' } }] }]";
+    const NAMED: &str = "table=[{ name = 'person', column = [{ name = 'mail', mask = { redact = 'x' } }, \
+        { name = 'copy', mask = { redact = 'y' } }, { name = 'age' }] }]";
+    let schema = "CREATE TABLE person (id int PRIMARY KEY, mail text)
+        INSERT INTO person VALUES (1, 'secret')";
+    let mut deployment =
+        Deployment::start([Kind::Postgres; 2], [schema, ""], &["--set", RULE]).await;
+    let script = "ALTER TABLE person ADD copy text, ADD age int
+        UPDATE person SET copy = mail, age = 7";
+    run(&deployment.source, script).await;
+    let stopped = deployment.refusal(&[]).await;
+    assert!(
+        stopped.contains("ST2015") && stopped.contains("new column copy"),
+        "{stopped}"
+    );
+    let rows = "SELECT p::text FROM person p";
+    assert_eq!(query_strings(&deployment.target, rows).await, ["(1,x)"]);
+    deployment.options[1] = NAMED;
+    deployment.job().args(&["--complete"]).ok().await;
+    assert_eq!(query_strings(&deployment.target, rows).await, ["(1,x,y,7)"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

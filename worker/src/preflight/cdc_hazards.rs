@@ -16,7 +16,6 @@ use connector_base::shared::preflight::check_result_builders::{format_name_list,
 
 use crate::stored_tables::{TargetTables, unwritten_columns};
 use crate::task::inspect::planned_catalog::PlannedCatalog;
-use crate::task::may_take_place;
 
 pub(super) fn is_required(spec: &JobSpec) -> bool {
     let is_exposed = spec.follow == FollowMode::Live
@@ -61,7 +60,6 @@ pub(super) async fn check(
     checks.extend(check_filtered_cascades(source, spec, &plan).await);
     if plan.follow == FollowMode::Live {
         checks.extend(check_filtered_values(source, &plan).await);
-        checks.extend(check_similar_tables(&plan));
         if may_expect_reverse_ddl(spec) {
             checks.extend(check_reverse_ddl(&plan, spec));
         }
@@ -73,35 +71,6 @@ pub(super) async fn check(
         }
     }
     checks
-}
-
-/// Without the change log, nothing shows that two similar tables have exchanged their names.
-fn check_similar_tables(plan: &Plan) -> Option<Check> {
-    let group = plan.strategy.group.as_ref();
-    let protected = Vec::from_iter(
-        plan.tables
-            .iter()
-            .filter(|it| it.hides_data_from_group(group)),
-    );
-    let names = list_tables(plan, |table| {
-        !table.hides_data_from_group(group)
-            && protected.iter().any(|it| may_take_place(it, &table.source))
-    })?;
-    let found =
-        format!("these tables hide nothing, but resemble one whose rule hides data: {names}");
-    let check = Check::warning(
-        "similar-tables",
-        CheckScope::Source,
-        Code::CheckFound,
-        found,
-    );
-    let impact = "if two such tables exchange their names on SQLite, or before a resync or reload, \
-         the hidden data is copied";
-    Some(
-        check
-            .means(impact)
-            .fix("-- give these tables the same rule, or exclude them"),
-    )
 }
 
 /// Returns the names of the tables that satisfy `applies`, if there are any.

@@ -32,8 +32,8 @@ use connector_base::{Result, Role};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
+pub(crate) use self::cdc::DisplacingApplier;
 use self::cdc::spool::retain_log;
-pub(crate) use self::cdc::{DisplacingApplier, may_take_place};
 use self::cdc::{resync, source_failover, start_position, table_swap};
 pub use self::cleanup::abandoned_jobs::{BEYOND_JOB, remove_job};
 use self::cleanup::{abandoned_jobs, reconcile, release_cdc_resources, resolve_transactions};

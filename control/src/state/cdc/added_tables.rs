@@ -10,6 +10,7 @@ use std::sync::Arc;
 use common::base::error_code::{Code, Failure};
 use common::base::glob_pattern::unmatched_patterns;
 use common::base::id::{JobId, TableNo};
+use common::spec::transform_rules::TableRule;
 
 use crate::state::table::TableState;
 use crate::state::table::transition::ReloadEvent;
@@ -177,6 +178,28 @@ impl Job {
             .iter()
             .cloned()
             .partition(|pattern| self.plan.is_some() && new.contains(pattern))
+    }
+
+    /// Returns whether the rules of `spec` differ only in the new columns of tables that hide values.
+    pub(crate) fn only_names_new_columns(&self, spec: &JobSpec) -> bool {
+        let tables = self.plan.iter().flat_map(|plan| &plan.tables);
+        let hiding = tables.filter(|table| table.hides_values());
+        let hiding = BTreeMap::from_iter(hiding.map(|table| (table.source.full_name(), table)));
+        let planned_part = |rule: &TableRule| {
+            let mut rule = rule.clone();
+            let Some(table) = hiding.get(&rule.table) else {
+                return Some(rule);
+            };
+            rule.columns
+                .retain(|column| table.source.column(&column.column).is_some());
+            let empty = TableRule {
+                table: rule.table.clone(),
+                ..TableRule::default()
+            };
+            (rule != empty).then_some(rule)
+        };
+        let old = self.spec.rules.iter().filter_map(planned_part);
+        self.is_followed() && old.eq(spec.rules.iter().filter_map(planned_part))
     }
 
     /// Returns whether the rules of `spec` only add row filters for tables that are not planned yet.

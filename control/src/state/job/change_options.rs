@@ -301,7 +301,9 @@ impl Job {
             {
                 !self.is_cutting_over()
             }
-            ("table", _) => self.only_filters_added_tables(spec),
+            ("table", _) => {
+                self.only_filters_added_tables(spec) || self.only_names_new_columns(spec)
+            }
             // A spool that exists is still replayed.
             ("follow.spool", _) => true,
             // This applies to tables that are copied or reloaded later.

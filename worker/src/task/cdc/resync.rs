@@ -375,7 +375,10 @@ async fn changed_tables(
             .fix("check the source's address and the account's privileges");
         return Err(error);
     }
-    let presence = |no: TableNo| dropped.contains(&no).then_some(Presence::Gone);
+    let presence = |no: TableNo| match dropped.contains(&no) {
+        true => Some(Presence::Gone),
+        false => replicated.contains(&no).then_some(Presence::Listed),
+    };
     ensure_hidden(
         &ctx.job.spec,
         &ctx.plan()?.tables,

@@ -16,7 +16,7 @@ use connector_base::{Connector, Error, Result, TargetTableState};
 
 use crate::runtime::loaded_job::PlanScope;
 use crate::runtime::work_unit_context::TaskContext;
-use crate::task::cdc::{ensure_hidden_by_name, ensure_target_fits};
+use crate::task::cdc::{ensure_columns_named, ensure_hidden_by_name, ensure_target_fits};
 use crate::task::verify::schema_check::load_checkpoint;
 
 /// Fails if the job is a reload, and one of its `tables` is new to the parent job but has rows on
@@ -102,7 +102,21 @@ async fn ensure_rules_apply(
     selection.include.clone_from(&reload.within);
     let listed = source.source_tables(&parent.job.spec).await?;
     let apart = load_checkpoint(parent).await?.apart;
-    ensure_hidden_by_name(&selection, plans, &apart, &listed, &Vec::from_iter(tables))
+    ensure_hidden_by_name(&selection, plans, &apart, &listed, &Vec::from_iter(tables))?;
+    let engine = parent.plan()?.source.engine;
+    let (spec, tables) = (
+        spec.with_inherited_rules(engine, &listed),
+        TableIndex::new(tables),
+    );
+    for plan in plans {
+        if let Some(now) = tables.get(&plan.source.schema, &plan.source.name) {
+            let added = now.columns.iter().filter(|column| {
+                plan.source.column(&column.name).is_none() && !engine.dialect().is_hidden(column)
+            });
+            ensure_columns_named(plan, spec.rule_of(now), added)?;
+        }
+    }
+    Ok(())
 }
 
 /// Returns the task's context with the current plan of the reload's parent, and the tables that the

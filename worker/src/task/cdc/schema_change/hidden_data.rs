@@ -1,5 +1,8 @@
-//! Keeps data that a rule hides from reaching the target after a rename that no trace has followed.
-//! Rules then match by name, so whatever may be the renamed table or column is refused.
+//! Keeps data that a rule hides from reaching the target after a schema change.
+//!
+//! A table whose rule hides values has a fixed column list: a rule must name each further column. After
+//! a rename that no trace has followed, rules match by name, so whatever may be the renamed table is
+//! refused.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,6 +14,7 @@ use common::cdc::UnreplicatedTables;
 use common::plan::{TablePlan, naming};
 use common::schema::{Column, PartitionRole, TableSchema};
 use common::spec::job::{JobSpec, exact_pattern};
+use common::spec::transform_rules::{ColumnRule, TableRule};
 use connector_base::{Error, Result};
 
 /// What is known about the source table of a plan that hides data.
@@ -20,6 +24,27 @@ pub(crate) enum Presence {
     /// It may have been replaced, or copied before a known drop.
     Doubtful,
     Gone,
+}
+
+/// Fails if `plan` hides values, and `rule` lacks one of the `added` columns, which may hold copies of
+/// those values.
+pub(crate) fn ensure_columns_named<'a>(
+    plan: &TablePlan,
+    rule: Option<&TableRule>,
+    mut added: impl Iterator<Item = &'a Column>,
+) -> Result<()> {
+    let is_unnamed = |column: &&Column| rule.is_none_or(|rule| rule.of(&column.name).is_none());
+    let Some(column) = added.find(is_unnamed).filter(|_| plan.hides_values()) else {
+        return Ok(());
+    };
+    let (table, name) = (plan.source.full_name(), &column.name);
+    let what = format!("the rule of {table} hides values, and does not name the new column {name}");
+    let fix = format!(
+        "add {{ name = {name:?} }} to the `column` list of {table} in the job file, with a mask or \
+         `drop = true` unless the values may be copied"
+    );
+    let failure = Failure::new(Code::SchemaDrift, what).fix_and_resume(fix);
+    Err(Error::refused(failure.remedy(exclusion(&table))))
 }
 
 /// Like [`ensure_hidden`], judging by the names of all `listed` source tables.
@@ -96,7 +121,10 @@ pub(crate) fn ensure_hidden(
         let (Some(mut presence), old) = (presence(no), plan.source.full_name()) else {
             continue;
         };
-        if let Some(column) = read.get(&old).and_then(|now| find_moved_values(plan, now)) {
+        if let Some(column) = read
+            .get(&old)
+            .and_then(|now| find_exchanged_column(plan, now))
+        {
             let what = format!(
                 "column {old}.{} may be a hidden column under another name, and would be copied without its rule",
                 column.name
@@ -116,7 +144,11 @@ pub(crate) fn ensure_hidden(
                     .is_some_and(|it| is_alike(&before.source, it))
                     && !is_alike(&before.source, now)
             });
-            if may_be_renamed(plan, presence, now, is_new) {
+            // Nothing shows that two tables with the same columns have exchanged their names.
+            let is_twin = now.member.is_none()
+                && column_names(now).eq(column_names(&plan.source))
+                && !spec.include.contains(&exact_pattern(name));
+            if is_twin || may_be_renamed(plan, presence, now, is_new) {
                 let way = match presence {
                     Presence::Gone => format!("if {old} was dropped, exclude it"),
                     _ => format!("if it is another table, name {name} exactly in `tables.include`"),
@@ -131,19 +163,20 @@ pub(crate) fn ensure_hidden(
     Ok(())
 }
 
-fn refusal(table: &str, what: String) -> Error {
+fn exclusion(table: &str) -> Remedy {
     let pattern = naming::shell_word(&exact_pattern(table));
     let exclude = format!("-x {pattern} (`exclude` in the job file): continues without this table");
-    Error::refused(
-        Failure::new(Code::SchemaDrift, what)
-            .remedy(Remedy::new(StepKind::ExcludeTable, exclude))
-            .fix_and_resume("or undo the rename on the source"),
-    )
+    Remedy::new(StepKind::ExcludeTable, exclude)
+}
+
+fn refusal(table: &str, what: String) -> Error {
+    let failure = Failure::new(Code::SchemaDrift, what).remedy(exclusion(table));
+    Error::refused(failure.fix_and_resume("or undo the rename on the source"))
 }
 
 fn is_hidden(plan: &TablePlan, column: &Column) -> bool {
     let rule = plan.rule.as_ref().and_then(|it| it.of(&column.name));
-    rule.is_some_and(|it| it.drop || it.mask.is_some() || !it.null_if.is_empty())
+    rule.is_some_and(ColumnRule::hides_values)
 }
 
 /// Returns whether `now` has most of the column names of `old`, or all of its types.
@@ -156,11 +189,6 @@ fn is_alike(old: &TableSchema, now: &TableSchema) -> bool {
     let [before, after] =
         [old, now].map(|it| it.columns.iter().take(count).map(|it| &it.native_type));
     2 * shared.count() > count || before.eq(after)
-}
-
-/// Returns whether `other` could exchange names with the planned table without being refused.
-pub(crate) fn may_take_place(plan: &TablePlan, other: &TableSchema) -> bool {
-    may_be_renamed(plan, Presence::Listed, other, true)
 }
 
 /// The less is known about the planned table, the less `now` must resemble it.
@@ -180,35 +208,23 @@ fn may_be_renamed(plan: &TablePlan, presence: Presence, now: &TableSchema, is_ne
     }
 }
 
-/// Finds a visible column that may have passed its hidden name to another. A renamed column keeps its
-/// place, and an added one comes last. Planning refuses a hidden name that is gone.
-fn find_moved_values<'t>(plan: &TablePlan, now: &'t TableSchema) -> Option<&'t Column> {
-    let old = &plan.source;
-    let is_added = |it: &Column| old.column(&it.name).is_none();
-    let mut hidden = old
+fn column_names(table: &TableSchema) -> impl Iterator<Item = &String> {
+    table.columns.iter().map(|column| &column.name)
+}
+
+/// Finds a visible column in the place of a hidden one, with which it may have exchanged names.
+fn find_exchanged_column<'t>(plan: &TablePlan, now: &'t TableSchema) -> Option<&'t Column> {
+    let before = plan
+        .source
         .columns
         .iter()
-        .enumerate()
-        .filter(|(_, it)| is_hidden(plan, it));
-    hidden.find_map(|(was_at, column)| {
-        let at = now.columns.iter().position(|it| it.name == column.name)?;
-        let may_be_added = now.columns[at + 1..]
-            .iter()
-            .all(|it| is_added(it) || is_hidden(plan, it));
-        let has_exchanged =
-            |other: &Column| old.columns.get(at).is_some_and(|it| it.name == other.name);
-        let mut others = now
-            .columns
-            .iter()
-            .enumerate()
-            .filter(|(_, it)| !is_hidden(plan, it));
-        others.find_map(|(place, other)| {
-            let is_suspect = if is_added(other) {
-                may_be_added && place < at && place <= was_at
-            } else {
-                place == was_at && has_exchanged(other)
-            };
-            (is_suspect && other.native_type == column.native_type).then_some(other)
-        })
-    })
+        .filter(|column| now.column(&column.name).is_some());
+    let after = now
+        .columns
+        .iter()
+        .filter(|column| plan.source.column(&column.name).is_some());
+    let is_exchanged = |(old, new): &(&Column, &Column)| {
+        is_hidden(plan, old) && !is_hidden(plan, new) && old.native_type == new.native_type
+    };
+    Some(before.zip(after).find(is_exchanged)?.1)
 }

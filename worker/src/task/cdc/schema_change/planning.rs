@@ -24,6 +24,7 @@ use common::spec::transform_rules::{ColumnRule, TableRule};
 use common::transform::Transform;
 use connector_base::{Error, Result};
 
+use super::hidden_data::ensure_columns_named;
 use super::state::{SchemaState, set_constraints};
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::copy::transforming_reader::compile_transform;
@@ -187,7 +188,11 @@ impl<'a> Planner<'a> {
                 Ok(plan) => {
                     self.objects = plan.objects;
                     for (no, mapped) in batch.into_iter().zip(plan.tables) {
-                        planned.insert(no, self.keep_own_definition(no, mapped, state));
+                        let checked = self.ensure_hidden_in_place(no, &mapped);
+                        planned.insert(
+                            no,
+                            checked.and_then(|()| self.keep_own_definition(no, mapped, state)),
+                        );
                     }
                 }
                 Err(error) if batch.len() == 1 => _ = planned.insert(batch[0], Err(error)),
@@ -195,6 +200,36 @@ impl<'a> Planner<'a> {
             }
         }
         planned
+    }
+
+    /// Fails if altering a table to the `mapped` plan could reveal hidden data: in a new column that no
+    /// rule names, or in the rows that were copied before the table inherited a rule.
+    fn ensure_hidden_in_place(&self, no: TableNo, mapped: &TablePlan) -> Result<()> {
+        if self.spec.reverse.is_some() {
+            return Ok(());
+        }
+        let (before, origins) = (&self.plans[no.0 as usize], &self.trace.changed[&no].origins);
+        let hides = |table: &TablePlan, name: &str| {
+            let rule = table.rule.as_ref().and_then(|rule| rule.of(name));
+            rule.is_some_and(ColumnRule::hides_values)
+        };
+        let (mut added, mut hides_more) = (Vec::new(), mapped.has_filter() && !before.has_filter());
+        for column in &mapped.source.columns {
+            let is_hidden = hides(mapped, &column.name);
+            match old_name(origins, &column.name) {
+                Some(old) => hides_more |= is_hidden && !hides(before, old),
+                None => added.extend(Some(column).filter(|_| !is_hidden)),
+            }
+        }
+        if hides_more {
+            let what = "its rule now hides data that was already copied";
+            return Err(Error::permanent(Code::SchemaDrift, what));
+        }
+        let stated = self
+            .spec
+            .rule_of(&mapped.source)
+            .or(self.spec.rule_of(&before.source));
+        ensure_columns_named(before, stated, added.into_iter())
     }
 
     /// Returns the `mapped` plan, with the parts of an existing target table's own definition that the
@@ -310,25 +345,20 @@ fn carried_rule(
     now: &TableSchema,
     origins: &ColumnOrigins,
 ) -> Option<TableRule> {
-    let (rule, declared) = (before.rule.as_ref()?, spec.rule_of(&before.source));
-    let (mut columns, mut has_new_column) = (Vec::new(), false);
+    let rule = before.rule.as_ref()?;
+    let declared = spec.rule_of(now).or(spec.rule_of(&before.source));
+    let mut columns = Vec::new();
     for name in now.columns.iter().map(|it| &it.name) {
         let old = old_name(origins, name);
         let found = old
             .and_then(|old| rule.of(old))
             .or(rule.of(name))
             .or_else(|| declared?.of(name));
-        has_new_column |= old.is_none() && found.is_none();
         columns.extend(found.map(|it| ColumnRule {
             column: name.clone(),
             ..it.clone()
         }));
     }
-    // A new column may have the values of a hidden one that is gone. The rule then fails validation.
-    let lost = rule.columns.iter().filter(|it| {
-        has_new_column && (it.drop || it.mask.is_some()) && new_name(origins, &it.column).is_none()
-    });
-    columns.extend(lost.cloned());
     Some(TableRule {
         table: now.full_name(),
         columns,
