@@ -200,8 +200,13 @@ async fn unmatched_exclude_pattern_is_reported() {
     let lab = TestEnv::new(&[]).await.expect("no server is needed");
     let from = shop(&lab).await;
     let to = lab.database(Kind::Sqlite, "copy").await;
-    let planned = plan(&lab, &from, &to).args(&["-x", "albun"]).ok().await;
-    assert!(planned.stdout.contains("\"albun\""), "{planned}");
+    let planned = plan(&lab, &from, &to).args(&["-x", "albun*"]).ok().await;
+    assert!(planned.stdout.contains("\"albun*\""), "{planned}");
+    let refused = plan(&lab, &from, &to).args(&["-x", "albun"]).run().await;
+    assert!(
+        refused.code == 8 && refused.to_string().contains("ST1003"),
+        "{refused}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

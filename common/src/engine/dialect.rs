@@ -383,6 +383,12 @@ pub trait Dialect: Sync {
         vec![None; tables.len()]
     }
 
+    /// Returns the full names of the tables whose rows a MERGE table returns. Empty for other tables.
+    fn merged_tables(&self, table: &TableSchema) -> Vec<String> {
+        let _ = table;
+        Vec::new()
+    }
+
     /// Returns a table's parents and partition bounds from its native DDL. Returns `None` if the
     /// table has no native DDL or the engine has no table hierarchies.
     fn kin<'a>(&self, table: &'a TableSchema) -> Option<TableInheritance<'a>> {

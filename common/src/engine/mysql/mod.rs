@@ -285,6 +285,10 @@ impl Dialect for MysqlDialect {
 
     /// The partitioning clause starts on its own line. The first line is skipped because it may
     /// contain the table comment.
+    fn merged_tables(&self, table: &TableSchema) -> Vec<String> {
+        storage_engine::merged_tables(table)
+    }
+
     fn partitions_in(&self, options: &str) -> Option<usize> {
         let second = options.find('\n')?;
         let at = second + options[second..].find("PARTITION BY")?;

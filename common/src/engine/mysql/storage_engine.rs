@@ -7,12 +7,33 @@ use super::flavor::is_mariadb;
 use super::target_table_mapping::{PAGE_BYTES_MAX, POINTER_BYTES, page_bytes};
 use crate::engine::MappingDiagnostics;
 use crate::engine::type_name_parser::{ParsedTypeName, is_text_type_name};
-use crate::schema::{Column, EndpointFacts, Omission, TableSchema};
+use crate::schema::{Column, EndpointFacts, Engine, Omission, TableSchema};
 
 /// InnoDB moves a value off the page only if its column can hold this many bytes.
 const OFF_PAGE_BYTES_MIN: u32 = 256;
 /// The server's limit on the row size, less a reserve for lengths and NULL flags.
 const ROW_BYTES_MAX: u32 = 64_000;
+
+/// Implements `Dialect::merged_tables`, from the table option `UNION=(a, db.b)`.
+pub(crate) fn merged_tables(table: &TableSchema) -> Vec<String> {
+    let (syntax, options) = (
+        Engine::Mysql.syntax(),
+        table.native_key.as_deref().unwrap_or_default(),
+    );
+    let Some(at) = syntax.find(options, "UNION=(") else {
+        return Vec::new();
+    };
+    let list = syntax.split(&options[at + "UNION=(".len()..], ")")[0];
+    let full_name = |member: &str| {
+        let parts = syntax.split(member, ".").into_iter();
+        let mut parts = Vec::from_iter(parts.map(|part| syntax.unquote(part.trim())));
+        if let ([_], Some(schema)) = (&parts[..], &table.schema) {
+            parts.insert(0, schema.clone());
+        }
+        parts.join(".")
+    };
+    syntax.split(list, ",").into_iter().map(full_name).collect()
+}
 
 /// Implements `Dialect::plan_storage_engine`.
 pub(crate) fn plan_storage_engine(

@@ -1,6 +1,7 @@
 //! The checks of a group that moves a whole server.
 
 use common::base::error_code::Code;
+use common::base::glob_pattern::is_literal;
 use common::cutover::Side;
 use common::plan::preflight_result::{Check, CheckScope};
 use common::schema::TableSchema;
@@ -12,6 +13,7 @@ use connector_base::shared::preflight::check_result_builders::{check_not_run, fo
 
 use crate::connector;
 use crate::databases::{self, NewDatabase};
+use crate::task::inspect::table_selection::is_new_migration;
 
 /// Checks that a missing target database can be created.
 pub(super) async fn check_creation(spec: &JobSpec, secrets: &Secrets) -> Option<Check> {
@@ -67,7 +69,15 @@ pub(super) async fn check_selection(
     if !spec.moves_database_of_server() {
         return Ok(checks);
     }
-    let unmatched = Box::pin(find_unmatched(spec, member, secrets)).await?;
+    let mut unmatched = Box::pin(find_unmatched(spec, member, secrets)).await?;
+    let mut names = unmatched.include;
+    if is_new_migration(spec) {
+        names.extend(
+            unmatched
+                .exclude
+                .extract_if(.., |pattern| is_literal(pattern)),
+        );
+    }
     if !unmatched.exclude.is_empty() {
         let found = format!(
             "no table of any database matches {}",
@@ -76,7 +86,6 @@ pub(super) async fn check_selection(
         let check = Check::warning("exclude-patterns", end, Code::NoTableMatches, found);
         checks.push(check.means("these exclude patterns have no effect"));
     }
-    let mut names = unmatched.include;
     names.extend(unmatched.rules.into_iter().map(|rule| rule.table));
     if !names.is_empty() {
         let found = format!(
@@ -86,7 +95,7 @@ pub(super) async fn check_selection(
         let check = Check::failed("table-patterns", end, Code::NoTableMatches, found);
         checks.push(
             check
-                .means("these rules or include patterns have no effect")
+                .means("these rules or patterns have no effect")
                 .fix("-- correct or remove them"),
         );
     }

@@ -1,24 +1,119 @@
 //! Selects the job's tables by its include and exclude patterns, and handles partitions and child
 //! tables that depend on unselected tables.
 
-use common::base::error_code::Code;
+use common::base::did_you_mean::closest_match;
+use common::base::error_code::{Code, Failure};
+use common::base::glob_pattern::is_literal;
 use common::cdc::FollowMode;
 use common::plan::naming;
-use common::schema::inventory::Item;
 use common::schema::inventory::reconcile::names_item;
+use common::schema::inventory::{Inventory, Item};
 use common::schema::table_hierarchy::TableHierarchy;
 use common::schema::{Engine, SchemaObject, TableRef, TableSchema};
-use common::spec::job::JobSpec;
+use common::spec::job::{JobSpec, exact_pattern};
 use connector_base::shared::preflight::check_result_builders::format_name_list;
-use connector_base::{Error, Result};
+use connector_base::{Error, Inspection, Result};
 
-/// Returns a note for each exclude pattern that matches no table or object.
-pub(crate) fn unmatched_exclude_notes(
+/// Returns whether the user has just chosen the job's tables, and it has not inherited them from
+/// another job, whose excluded tables may since have been dropped.
+pub(crate) fn is_new_migration(spec: &JobSpec) -> bool {
+    spec.purpose.is_migration()
+        && !spec.continues_tables()
+        && spec.since().is_none()
+        && spec.reverse.is_none()
+}
+
+/// Fails if an exclusion would not have its effect. Adds notes about those that may have none.
+pub(crate) fn check_exclusions(
     spec: &JobSpec,
-    tables: &[TableSchema],
+    [source, target]: [&Inspection; 2],
+    inventory: &Inventory,
+    notes: &mut Vec<String>,
+) -> Result<()> {
+    let engines = (source.facts.engine, target.facts.engine);
+    ensure_exclusions_hold(spec, engines, &source.tables)?;
+    let objects = (&source.objects[..], &inventory.items[..]);
+    notes.extend(unmatched_exclude_notes(
+        spec,
+        [&source.tables, &target.tables],
+        objects,
+    )?);
+    Ok(())
+}
+
+/// Fails if a selected table would reveal rows that the job excludes or values that it hides. `all`
+/// lists the source's tables, including table partitions.
+fn ensure_exclusions_hold(
+    spec: &JobSpec,
+    (from, to): (Engine, Engine),
+    all: &[TableSchema],
+) -> Result<()> {
+    let hiding = spec.tables_with_hidden_data();
+    let is_checked = is_new_migration(spec) || (spec.reload.is_some() && spec.reverse.is_none());
+    if !is_checked || (spec.exclude.is_empty() && hiding.is_empty()) {
+        return Ok(());
+    }
+    let (chosen, hierarchy) = (spec.choose(from, all), TableHierarchy::new(from, all));
+    let names = Vec::from_iter(all.iter().map(TableSchema::full_name));
+    let named = spec
+        .reload
+        .as_ref()
+        .map_or(&spec.include, |reload| &reload.within);
+    let refuse = |what: String, fix: &str| {
+        Err(Error::refused(
+            Failure::new(Code::UnsupportedTable, what).fix(fix),
+        ))
+    };
+    for (at, name) in names.iter().enumerate() {
+        let root = &names[hierarchy.line(at).last().unwrap_or(at)];
+        if from != to && root != name && chosen.contains(root) && spec.excludes(name) {
+            return refuse(
+                format!(
+                    "table partition {name} cannot be excluded: between engines, all rows of {root} are read through that table"
+                ),
+                "give the partitioned table a row filter instead (docs/guides/transform.md), or exclude it",
+            );
+        }
+        if !chosen.contains(name) {
+            continue;
+        }
+        let mut ancestors = hierarchy.ancestors(at).into_iter().map(|at| &names[at]);
+        if let Some(parent) = ancestors.find(|parent| spec.excludes(parent))
+            && !named.contains(&exact_pattern(name))
+        {
+            return refuse(
+                format!(
+                    "table {name} inherits from the excluded table {parent}, and holds some of its rows"
+                ),
+                "exclude this table too, or name it exactly with -t (add -t '*' to keep the other tables)",
+            );
+        }
+        let is_hidden = |table: &String| hiding.contains(table.as_str());
+        let mut members = from.dialect().merged_tables(&all[at]).into_iter();
+        if let Some(member) = members.find(|member| {
+            spec.excludes(member)
+                || is_hidden(member)
+                || (is_hidden(name) && chosen.contains(member))
+        }) {
+            return refuse(
+                format!(
+                    "MERGE table {name} has the rows of {member}, but a rule or exclusion hides data in only one of them"
+                ),
+                "exclude the MERGE table with -x, and give the rules to its members",
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Returns a note for each exclude pattern that matches no table or object of the source, and no table
+/// of the target. Fails if it is a plain name in a new job, because a typo would copy the table.
+fn unmatched_exclude_notes(
+    spec: &JobSpec,
+    tables: [&[TableSchema]; 2],
     (objects, items): (&[SchemaObject], &[Item]),
-) -> Vec<String> {
-    let names: Vec<String> = tables.iter().map(TableSchema::full_name).collect();
+) -> Result<Vec<String>> {
+    let names = Vec::from_iter(tables.into_iter().flatten().map(TableSchema::full_name));
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
     let of_objects: Vec<&str> = objects
         .iter()
@@ -32,8 +127,20 @@ pub(crate) fn unmatched_exclude_notes(
             .iter()
             .any(|it| it.name == *glob || names_item(glob, it))
     });
-    idle.map(|glob| format!("exclude pattern {glob:?} has no effect: no source table matches it"))
-        .collect()
+    // In these groups, the pattern may be meant for another member's source.
+    let is_strict = is_new_migration(spec) && !spec.moves_database_of_server() && !spec.is_merged();
+    let describe = |glob: String| {
+        let what = format!("exclude pattern {glob:?} has no effect: no source table matches it");
+        if !is_strict || !is_literal(&glob) {
+            return Ok(what);
+        }
+        let hint = closest_match(&glob, &names).map(|name| format!("; did you mean {name}?"));
+        let fix = "correct the name, and give each table its own -x; for a table that may be absent, \
+                   use a pattern such as -x '{NAME}'";
+        let failure = Failure::new(Code::NoTableMatches, what + &hint.unwrap_or_default());
+        Err(Error::refused(failure.fix(fix)))
+    };
+    idle.map(describe).collect()
 }
 
 /// Returns the source tables that the job selects. Fails if an include pattern matches nothing or
@@ -139,7 +246,7 @@ pub(crate) fn ensure_parents_exist(
         let mut error = Error::permanent(Code::UnsupportedTable, what);
         let fix = format!(
             "select the parent table with -t {}{others}",
-            naming::shell_word(&common::spec::job::exact_pattern(&parent_name))
+            naming::shell_word(&exact_pattern(&parent_name))
         );
         error.failure.fixes.push(fix);
         return Err(error);
@@ -184,6 +291,44 @@ mod tests {
         let mut spec = JobSpec::new("j", Endpoint::new("sqlite:a"), Endpoint::new("sqlite:b"));
         spec.include = include.iter().map(|glob| (*glob).to_owned()).collect();
         spec
+    }
+
+    #[test]
+    fn only_a_plain_exclusion_must_match() {
+        let (source, target) = ([table("secrets")], [table("theirs")]);
+        for (pattern, notes) in [
+            ("secrets", Some(0)),
+            ("theirs", Some(0)),
+            ("{later}", Some(1)),
+            ("*_tmp", Some(1)),
+            ("Secrets", None),
+            ("secrets,theirs", None),
+        ] {
+            let mut spec = spec(&[]);
+            spec.exclude = vec![pattern.to_owned()];
+            let found = unmatched_exclude_notes(&spec, [&source, &target], (&[], &[]));
+            assert_eq!(found.ok().map(|notes| notes.len()), notes, "{pattern}");
+        }
+    }
+
+    #[test]
+    fn a_merge_table_does_not_reveal_an_excluded_member() {
+        let merged = TableSchema {
+            native_key: Some("ENGINE=MRG_MyISAM UNION=(`a)`,`old`.`b`) COMMENT='x'".to_owned()),
+            ..table("merged")
+        };
+        let tables = [merged, table("a)"), table("b")];
+        for (pattern, holds) in [
+            ("a)", false),
+            ("old.b", false),
+            ("b", true),
+            ("merged", true),
+        ] {
+            let mut spec = spec(&[]);
+            spec.exclude = vec![pattern.to_owned()];
+            let found = ensure_exclusions_hold(&spec, (Engine::Mysql, Engine::Mysql), &tables);
+            assert_eq!(found.is_ok(), holds, "{pattern}");
+        }
     }
 
     #[test]

@@ -23,7 +23,7 @@ pub(crate) fn split_options(table: &TableSchema) -> (Vec<&str>, &str) {
 /// Returns the table options that restore the storage `engine` of a table that was loaded as InnoDB.
 pub(crate) fn engine_options(table: &TableSchema, engine: &str) -> String {
     const NAMES: &str = "AVG_ROW_LENGTH CHECKSUM DELAY_KEY_WRITE KEY_BLOCK_SIZE MAX_ROWS MIN_ROWS \
-        PACK_KEYS PAGE_CHECKSUM ROW_FORMAT TRANSACTIONAL";
+        PACK_KEYS PAGE_CHECKSUM ROW_FORMAT TRANSACTIONAL UNION";
     let mut options = format!("ENGINE={engine}");
     for option in split_options(table).0 {
         if NAMES
