@@ -2,6 +2,7 @@
 //! configurations.
 
 mod clone_basics;
+mod counters;
 pub(crate) mod engine_pairs;
 mod memory_limits;
 mod old_versions;

@@ -76,7 +76,11 @@ impl MergedSequences {
                 name: sequence.name.clone(),
                 columns: Vec::new(),
                 namesake: None,
-                state: Some(SequenceState { next, ascends }),
+                state: Some(SequenceState {
+                    next,
+                    ascends,
+                    cycles: false,
+                }),
                 is_shared: true,
             })
         });

@@ -27,6 +27,7 @@ pub struct Sequence {
 pub struct SequenceState {
     pub next: i128,
     pub ascends: bool,
+    pub cycles: bool,
 }
 
 /// A column whose values a sequence must pass, with the names on the sequence's side.
@@ -86,13 +87,22 @@ impl Sequence {
 }
 
 impl SequenceState {
-    /// Parses a row that holds the next value and the increment.
+    /// Parses a row that holds the next value, the increment, and 1 if the sequence cycles.
     pub fn from_row(row: &[Option<String>]) -> Option<SequenceState> {
         let cell = |at: usize| row.get(at)?.as_ref()?.parse::<i128>().ok();
         Some(SequenceState {
             next: cell(0)?,
             ascends: cell(1)? >= 0,
+            cycles: cell(2)? != 0,
         })
+    }
+
+    /// Returns whether this sequence would repeat values that `other` has generated. Cycles have no order.
+    pub fn is_behind(&self, other: &SequenceState) -> bool {
+        self.ascends == other.ascends
+            && !(self.cycles || other.cycles)
+            && self.next != other.next
+            && (self.next < other.next) == self.ascends
     }
 }
 

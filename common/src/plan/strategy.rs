@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::id::TableNo;
 use crate::base::limits::COMPARISON_SLICES_MAX;
+use crate::schema::counters::PreviousCounters;
 use crate::schema::inventory::Inventory;
 use crate::schema::log_gap::LogGap;
 use crate::schema::{Catalog, CutoverKeys, TableSchema};
@@ -24,6 +25,8 @@ pub struct PlanStrategy {
     /// For the primary of a server group, the selected databases that the target had at planning.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unrelated_databases: Vec<String>,
+    #[serde(skip_serializing_if = "PreviousCounters::is_empty")]
+    pub previous_counters: PreviousCounters,
     /// Whether more than lost rows and protection need acceptance. Jobs of Sterna 0.2 ask nothing new.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub gates_every_harm: bool,
@@ -111,6 +114,7 @@ impl PlanStrategy {
             untraced_children: findings.untraced_children.clone(),
             cutover_keys: findings.cutover_keys,
             claimed_tables: findings.claimed_tables.clone(),
+            previous_counters: findings.previous_counters.clone(),
             unrelated_databases: findings.unrelated_databases.clone(),
             gates_every_harm: true,
             kept_owners: findings.kept_owners.clone(),

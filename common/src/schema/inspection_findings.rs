@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use super::counters::{LaggingCounter, PreviousCounters};
 use super::inventory::Inventory;
+use crate::spec::column_rule::InheritedRule;
 
 /// The planner copies each field into the field of the same name in its `PlanStrategy`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -17,6 +19,15 @@ pub struct InspectionFindings {
     /// The full names of the source tables whose filter matches no target row.
     pub claimed_tables: BTreeSet<String>,
     pub unrelated_databases: Vec<String>,
+    #[serde(skip_serializing_if = "PreviousCounters::is_empty")]
+    pub previous_counters: PreviousCounters,
+    /// Unlike the other fields, these become the schema differences of a verification.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub lagging_counters: Vec<LaggingCounter>,
+    /// What tables inherit from the rules of others, which need not be selected. The planner adds it
+    /// to their rules.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub inherited_rules: Vec<InheritedRule>,
     /// See [`crate::plan::strategy::PlanStrategy::kept_owners`].
     pub kept_owners: BTreeSet<String>,
     /// See [`crate::plan::strategy::PlanStrategy::existing_accounts`].

@@ -4,7 +4,7 @@
 pub mod access_changes;
 pub mod access_control;
 pub mod access_limits;
-pub mod object_owners;
+pub mod counters;
 pub mod difference;
 pub mod history;
 mod inspection_findings;
@@ -12,6 +12,7 @@ pub mod inventory;
 pub mod locale;
 pub mod log_gap;
 pub mod object_dependencies;
+pub mod object_owners;
 mod omission;
 pub mod partition_definitions;
 pub mod policies;
@@ -19,7 +20,7 @@ pub mod ported_object;
 pub mod restricted_objects;
 mod schema_object;
 pub mod server_identity;
-mod stored_form;
+pub(crate) mod stored_form;
 pub mod table_hierarchy;
 pub mod table_index;
 

@@ -12,6 +12,7 @@ use crate::plan::data_loss::Loss;
 use crate::plan::loss_acceptance::LossAcceptance;
 use crate::plan::partitioner::TableSplit;
 use crate::plan::{self, Plan, TablePlan, mapping, naming};
+use crate::schema::counters::LaggingCounter;
 use crate::schema::inventory::HIDDEN_KIND;
 use crate::schema::table_index::TableIndex;
 use crate::schema::{
@@ -32,9 +33,8 @@ pub fn plan_verification(
     let mut existing = catalog.there.take().unwrap_or_default();
     super::compared_columns::match_target_columns(&mut catalog, &mut existing, spec);
     let archive = catalog.target.archive.take();
-    let sources: Vec<&TableSchema> = { catalog.tables.iter() }
-        .map(|table| &table.schema)
-        .collect();
+    let lagging = std::mem::take(&mut catalog.findings.lagging_counters);
+    let sources = Vec::from_iter(catalog.tables.iter().map(|table| &table.schema));
     let engines = (catalog.source.engine, catalog.target.engine);
     let spec = &spec.reading(&catalog.source);
     let spec = &naming::add_case_renames(spec, &sources, &existing.tables, engines);
@@ -65,7 +65,7 @@ pub fn plan_verification(
         .omitted()
         .filter(|it| it.kind == HIDDEN_KIND);
     plan.notes = hidden.map(|it| it.note.clone()).collect();
-    compare_schemas(&mut plan, spec, &existing);
+    compare_schemas(&mut plan, spec, &existing, lagging);
     let filter = ColumnFilter::new(&options);
     filter.check(&options, &plan.tables)?;
     let mut tables = Vec::new();
@@ -148,7 +148,12 @@ fn applicable_acceptances(spec: &JobSpec, tables: &[&TableSchema]) -> Vec<LossAc
 }
 
 /// Records the schema differences that the job reports.
-fn compare_schemas(plan: &mut Plan, spec: &JobSpec, existing: &ExistingObjects) {
+fn compare_schemas(
+    plan: &mut Plan,
+    spec: &JobSpec,
+    existing: &ExistingObjects,
+    lagging: Vec<LaggingCounter>,
+) {
     let same_flavor = ComparedEndpoints::from_plan(plan).same_flavor;
     plan.schema_differences = schema_diff::diff_schemas(
         &plan.target,
@@ -171,6 +176,19 @@ fn compare_schemas(plan: &mut Plan, spec: &JobSpec, existing: &ExistingObjects) 
     }
     let surplus = extra_child_tables(plan, spec, existing);
     plan.schema_differences.extend(surplus);
+    plan.schema_differences
+        .extend(lagging.into_iter().map(counter_difference));
+}
+
+fn counter_difference(counter: LaggingCounter) -> SchemaDifference {
+    SchemaDifference {
+        object: counter.name.clone(),
+        kind: LaggingCounter::KIND.to_owned(),
+        name: counter.name,
+        expected: Some(format!("next value {} or later", counter.required)),
+        found: Some(format!("next value {}", counter.next)),
+        is_target_only: false,
+    }
 }
 
 /// Leaves the split of a large table with a UUID key to a worker, which can ask the server whether

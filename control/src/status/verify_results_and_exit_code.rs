@@ -4,6 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::state::{Job, Phase};
 use common::base::error_code::Code;
+use common::schema::counters::LaggingCounter;
+use common::schema::ported_object::PortState;
 use common::spec::job::{JobPurpose, VerifyMode};
 use common::verify::{DifferenceCounts, RowDifference, SchemaDifference, TableRange, TableVerdict};
 
@@ -39,7 +41,6 @@ pub(super) fn verify_status(job: &Job) -> Option<VerifyStatus> {
     if job.spec.purpose.is_migration() {
         return None;
     }
-    let plan = job.plan.as_ref();
     let differing = job.differing.values().filter_map(|found| {
         Some(DifferingRangeStatus {
             range: job.range(found.range)?,
@@ -54,7 +55,7 @@ pub(super) fn verify_status(job: &Job) -> Option<VerifyStatus> {
     let sampled = matches!(&job.spec.purpose, JobPurpose::Verify(o) if o.sample_permille.is_some());
     Some(VerifyStatus {
         tables: job.verdicts.iter().cloned().collect(),
-        schema: plan.map_or_else(Vec::new, |plan| plan.schema_differences.clone()),
+        schema: schema_differences(job),
         differing: differing.collect(),
         untold: (all.differing() + all.in_flight + all.representation).saturating_sub(listed),
         sampled,
@@ -77,6 +78,30 @@ pub fn has_differences(job: &Job) -> bool {
         _ => { job.cutover.as_ref() }.and_then(|cutover| cutover.failure.as_ref()),
     };
     failure.is_some_and(|failure| failure.code == Code::Differences)
+}
+
+/// Returns the differences in definitions, counters and the rows of translated views.
+fn schema_differences(job: &Job) -> Vec<SchemaDifference> {
+    let Some(plan) = &job.plan else {
+        return Vec::new();
+    };
+    // Rows that have not arrived explain a lagging counter, and their repair advances it.
+    let counts = total_counts(job);
+    let lacks_rows = counts.missing + counts.in_flight > 0;
+    let planned = plan.schema_differences.iter();
+    let planned =
+        planned.filter(|difference| !lacks_rows || difference.kind != LaggingCounter::KIND);
+    let views = plan.ported.iter();
+    let views = views.filter(|view| view.state == PortState::Different);
+    let views = views.map(|view| SchemaDifference {
+        object: view.source.name.clone(),
+        kind: view.source.kind.clone(),
+        name: view.source.name.clone(),
+        expected: Some("the rows of the source's view".to_owned()),
+        found: Some(view.detail.clone()),
+        is_target_only: false,
+    });
+    planned.cloned().chain(views).collect()
 }
 
 fn total_counts(job: &Job) -> DifferenceCounts {
@@ -105,12 +130,8 @@ pub(super) fn completed_exit_code(job: &Job) -> u8 {
         };
     }
     let all = total_counts(job);
-    let schema = job
-        .plan
-        .as_ref()
-        .is_some_and(|plan| !plan.schema_differences.is_empty());
     let compares = matches!(job.spec.purpose, JobPurpose::Verify(_));
-    if all.differing() > 0 || (schema && compares) {
+    if all.differing() > 0 || (compares && !schema_differences(job).is_empty()) {
         Code::Differences.exit()
     } else if all.in_flight > 0 {
         Code::Inconclusive.exit()

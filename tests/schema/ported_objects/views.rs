@@ -181,10 +181,10 @@ async fn views_that_were_not_compared_can_be_verified_later() {
         .await,
         unverified,
     );
-    assert_states(
-        &run(&["verify", &source.url, &target.url]).await,
-        "scores=verified named_ann=different",
-    );
+    let verify = ["verify", &source.url, &target.url, "-o", "json"];
+    let verified = Sterna::new(env.dir.path(), &verify).run().await;
+    assert_eq!(verified.code, 10, "{verified}");
+    assert_states(&verified.json(), "scores=verified named_ann=different");
     assert!(
         is_readable(&target, "named_ann").await,
         "verification must not change the target"

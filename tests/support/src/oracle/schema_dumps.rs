@@ -20,7 +20,12 @@ pub type AllowedDifference = (&'static str, &'static str);
 
 /// Asserts that both databases have the same objects and definitions, except for `allowed`.
 pub async fn assert_same(source: &Database, target: &Database, allowed: &[AllowedDifference]) {
-    let (left, right) = (dump(source).await, dump(target).await);
+    let (mut left, right) = (dump(source).await, dump(target).await);
+    if source.kind == Kind::Postgres {
+        // A copy advances a sequence that is behind its column on the source.
+        let advanced = column_maximums(source, &left, &right).await;
+        left.extend(advanced);
+    }
     let mut found = Vec::new();
     let is_allowed = |key: &str| allowed.iter().any(|(start, _)| key.starts_with(start));
     for (key, definition) in &left {
@@ -75,6 +80,34 @@ pub async fn dump(database: &Database) -> SchemaDump {
         dump.retain(|key, _| !is_record(key));
     }
     dump
+}
+
+/// Returns the maximum of the owning column for each sequence whose values differ between the dumps,
+/// if the sequence has not reached that maximum in `left`, the dump of `source`.
+async fn column_maximums(source: &Database, left: &SchemaDump, right: &SchemaDump) -> SchemaDump {
+    let mut maximums = SchemaDump::new();
+    for (key, value) in left
+        .iter()
+        .filter(|(key, value)| right.get(*key) != Some(value))
+    {
+        let Some(sequence) = key.strip_prefix("VALUE of ") else {
+            continue;
+        };
+        let mut conn = source.pg().await;
+        let query = "SELECT format('SELECT max(%I)::int8 FROM %s', attname, attrelid::regclass) FROM pg_depend \
+                     JOIN pg_attribute ON attrelid = refobjid AND attnum = refobjsubid \
+                     WHERE objid = $1::text::regclass AND deptype IN ('a', 'i')";
+        let query = sqlx::query_scalar::<_, String>(query).bind(sequence);
+        let Some(sql) = query.fetch_optional(&mut conn).await.expect("a column") else {
+            continue;
+        };
+        let maximum = sqlx::query_scalar::<_, Option<i64>>(sqlx::AssertSqlSafe(sql));
+        let maximum = maximum.fetch_one(&mut conn).await.expect("a maximum");
+        if let Some(maximum) = maximum.filter(|maximum| Some(*maximum) > value.parse().ok()) {
+            maximums.insert(key.clone(), maximum.to_string());
+        }
+    }
+    maximums
 }
 
 async fn dump_sqlite(database: &Database) -> SchemaDump {

@@ -20,7 +20,6 @@ mod read;
 use std::collections::BTreeMap;
 
 use async_trait::async_trait;
-use common::schema::object_owners::TargetAccounts;
 use common::archive::ddl_log::DdlLog;
 use common::base::id::{JobUid, PartitionNo};
 use common::cdc::lineage::{Lineage, SourceOrigin};
@@ -37,10 +36,12 @@ use common::protocol::snapshot_task::OutdatedPartitions;
 use common::row::batch::RowBatch;
 use common::row::digest::Digest;
 use common::schema::access_control::AccessRule;
+use common::schema::counters::{CounterFloor, LaggingCounter};
 use common::schema::history::{SchemaHistory, SchemaTrace, TableHistory};
 use common::schema::inventory::reconcile::CatalogEntry;
 use common::schema::inventory::{Item, Notes};
 use common::schema::locale::DatabaseLocale;
+use common::schema::object_owners::TargetAccounts;
 use common::schema::{
     Engine, InspectedTable, KeySample, SchemaObject, TableRef, TableSchema, WriteCounters,
 };
@@ -325,6 +326,15 @@ impl Connector for MysqlConnector {
 
     async fn next_value(&self, table: &TableSchema) -> Result<Option<u64>> {
         Ok(self.next_values(&[table]).await?.pop().flatten())
+    }
+
+    async fn lagging_counters(&self, floors: &[CounterFloor<'_>]) -> Result<Vec<LaggingCounter>> {
+        ddl::auto_increment::find_lagging(&self.host, floors).await
+    }
+
+    async fn advance_counters(&self, floors: &[CounterFloor<'_>]) -> Result<()> {
+        ddl::auto_increment::advance_to_floors(&self.host, floors).await?;
+        cutover::sequences::advance_past_rows(&self.host, floors).await
     }
 
     async fn sequences(&self, role: Role, _: bool) -> Result<Vec<Sequence>> {

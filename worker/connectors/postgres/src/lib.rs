@@ -18,7 +18,6 @@ mod preflight;
 mod read;
 
 use async_trait::async_trait;
-use common::schema::object_owners::TargetAccounts;
 use common::base::id::{JobUid, PartitionNo};
 use common::cdc::lineage::{Lineage, SourceOrigin};
 use common::cdc::{CdcAvailability, Checkpoint, LogOrder, LogState, Position, StartPosition};
@@ -35,10 +34,12 @@ use common::row::digest::Digest;
 use common::row::key_range::HeapLayout;
 use common::schema::access_control::AccessRule;
 use common::schema::access_limits::AccessLimits;
+use common::schema::counters::{CounterFloor, LaggingCounter};
 use common::schema::history::{SchemaHistory, SchemaTrace};
 use common::schema::inventory::Item;
 use common::schema::inventory::reconcile::CatalogEntry;
 use common::schema::locale::DatabaseLocale;
+use common::schema::object_owners::TargetAccounts;
 use common::schema::{
     Engine, InspectedTable, KeySample, SchemaObject, TableRef, TableSchema, WriteCounters,
 };
@@ -265,6 +266,11 @@ impl Connector for Postgres {
         Ok(&self.host)
     }
 
+    async fn resume_passive_settings(&self) -> Result<()> {
+        let mut session = self.host.open_new(Role::Target, PgPurpose::Ddl).await?;
+        ddl::extension_data::schedulers::resume_passive(&mut session).await
+    }
+
     async fn start_scheduled_jobs(&self, _: &[SchemaObject]) -> Result<()> {
         let mut session = self.host.open_new(Role::Target, PgPurpose::Ddl).await?;
         ddl::extension_data::schedulers::resume(&mut session).await
@@ -340,6 +346,14 @@ impl Connector for Postgres {
 
     async fn next_value(&self, table: &TableSchema) -> Result<Option<u64>> {
         Ok(self.next_values(&[table]).await?.pop().flatten())
+    }
+
+    async fn lagging_counters(&self, floors: &[CounterFloor<'_>]) -> Result<Vec<LaggingCounter>> {
+        ddl::sequence_advance::find_lagging(&self.host, floors).await
+    }
+
+    async fn advance_counters(&self, floors: &[CounterFloor<'_>]) -> Result<()> {
+        ddl::sequence_advance::advance_to_floors(&self.host, floors).await
     }
 
     async fn sequences(&self, role: Role, finds_links: bool) -> Result<Vec<Sequence>> {

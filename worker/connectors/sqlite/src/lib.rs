@@ -34,6 +34,7 @@ use common::protocol::job_records::JobRecords;
 use common::protocol::lease::TxnId;
 use common::protocol::snapshot_task::OutdatedPartitions;
 use common::protocol::task::TaskKind;
+use common::schema::counters::CounterFloor;
 use common::schema::inventory::Item;
 use common::schema::inventory::reconcile::CatalogEntry;
 use common::schema::{
@@ -437,6 +438,13 @@ impl Connector for SqliteConnector {
 
     async fn refresh(&self, objects: &mut Vec<SchemaObject>, _: &JobSpec) -> Result<()> {
         cdc::refresh_pragmas(&self.path, objects).await
+    }
+
+    async fn advance_counters(&self, floors: &[CounterFloor<'_>]) -> Result<()> {
+        let mut session = self.open(Role::Target, OpenMode::Write).await?;
+        let advanced = schema_tasks::advance_to_floors(&mut session, floors).await;
+        session.close().await;
+        advanced
     }
 
     async fn next_value(&self, table: &TableSchema) -> Result<Option<u64>> {

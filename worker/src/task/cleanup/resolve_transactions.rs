@@ -17,7 +17,7 @@ use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::incremental_backup;
 use crate::task::cutover::{active_side_record, shard_sequences, shards};
 use crate::task::schema::create_foreign_keys::{has_unvalidated_keys, validate_reloaded_keys};
-use crate::task::schema::{create_objects, existing_objects};
+use crate::task::schema::{counters, create_objects, existing_objects};
 
 pub(crate) async fn run(
     ctx: &TaskContext,
@@ -85,6 +85,7 @@ async fn resolve(ctx: &TaskContext, work: ResolveRequest) -> Result<TaskResult> 
         ))
         .await?;
         Box::pin(shards::continue_merged_sequences(ctx, altered.clone())).await?;
+        Box::pin(counters::advance_at_completion(ctx)).await?;
         Box::pin(active_side_record::write_at_completion(ctx)).await?;
         Box::pin(create_objects::start_scheduled_jobs(ctx)).await?;
         incremental_backup::record_log_retention(ctx).await?;

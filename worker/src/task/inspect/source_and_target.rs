@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::task::schema::{counters, create_objects};
 use common::assessment::planning::one_time_copy;
 use common::base::error_code::{Code, Failure};
 use common::base::fault_injection::Fault;
@@ -20,6 +21,7 @@ use common::schema::{
     TableRef, TableSchema,
 };
 use common::spec::job::{JobPurpose, JobSpec, TargetMode};
+use common::spec::transform_rules::InheritedRule;
 use connector_base::shared::connection::connection_limit;
 use connector_base::shared::fault_injection;
 use connector_base::shared::preflight::check_result_builders::format_name_list;
@@ -59,7 +61,13 @@ pub(crate) async fn run(ctx: &TaskContext, slots: u32) -> Result<TaskResult> {
         let mut catalog = Box::pin(seen.build_catalog(&*source, spec, slots)).await?;
         preflight::record_items(&checks, &mut catalog);
         let mut planned = PlannedCatalog::new(&migration, &mut catalog);
-        Box::pin(access_widening::review(&*source, &*target, &migration, &mut planned)).await;
+        Box::pin(access_widening::review(
+            &*source,
+            &*target,
+            &migration,
+            &mut planned,
+        ))
+        .await;
         return upload(ctx, catalog).await;
     }
     let mut checks = Box::pin(group::require_checks(ctx)).await?;
@@ -71,6 +79,8 @@ pub(crate) async fn run(ctx: &TaskContext, slots: u32) -> Result<TaskResult> {
     catalog.findings.hazards.extend(group_hazards);
     catalog.notes.extend(preflight::warning_notes(&checks));
     Box::pin(group::record_unrelated_databases(ctx, &mut catalog)).await?;
+    create_objects::note_paused_jobs(spec, &mut catalog);
+    Box::pin(counters::inspect(ctx, &mut catalog)).await?;
     upload(ctx, catalog).await
 }
 
@@ -186,6 +196,7 @@ pub(crate) struct InspectedPair {
     target: EndpointFacts,
     tables: Vec<TableSchema>,
     keys: InspectedKeys,
+    inherited_rules: Vec<InheritedRule>,
     /// The names of all tables on the target.
     target_tables: Vec<TableRef>,
     inventory: Inventory,
@@ -228,12 +239,10 @@ pub(crate) async fn pair_inspections(
     inventory.extend(Box::pin(extension_data::inspection::run(sides, spec)).await?);
     let mut notes = std::mem::take(&mut at_source.notes);
     let (from, to) = (at_source.facts.engine, at_target.facts.engine);
+    let inherited_rules = spec.inherited_rules(from, &at_source.tables);
+    let spec = &spec.inherit(&inherited_rules);
+    table_selection::check_exclusions(spec, [&at_source, &at_target], &inventory, &mut notes)?;
     let tables = naming::selectable_tables(std::mem::take(&mut at_source.tables), from, to);
-    notes.extend(table_selection::unmatched_exclude_notes(
-        spec,
-        &tables,
-        (&at_source.objects, &inventory.items),
-    ));
     let others = table_selection::parent_job_tables(spec, from, &tables);
     let other_flavour = mapping::flavors_differ(&at_source.facts, &at_target.facts);
     let migrated = usize::from(from == to && !other_flavour) * at_source.objects.len();
@@ -273,6 +282,7 @@ pub(crate) async fn pair_inspections(
         target: at_target.facts,
         tables,
         keys,
+        inherited_rules,
         target_tables,
         inventory,
         notes,
@@ -567,6 +577,7 @@ impl InspectedPair {
                 inventory: self.inventory,
                 untraced_children: children.map(FromIterator::from_iter),
                 cutover_keys: self.keys.at_cutover,
+                inherited_rules: self.inherited_rules,
                 ..InspectionFindings::default()
             },
         }

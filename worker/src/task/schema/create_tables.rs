@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::counters;
 use common::base::error_code::{Code, ErrorClass};
 use common::base::remedy::{Action, Remedy};
 use common::plan::TablePlan;
@@ -54,6 +55,7 @@ pub(crate) async fn run(ctx: &TaskContext) -> Result<TaskResult> {
     let created = Box::pin(extension_data::absent_tables(ctx)).await?;
     let result = restricted_ddl::run(ctx, TaskKind::Create, tables, objects).await;
     let result = result.map_err(|error| add_remedies(ctx, error))?;
+    Box::pin(counters::restore_previous(ctx)).await?;
     Box::pin(extension_data::sync_early(ctx, &created)).await?;
     Box::pin(target_only::keep(ctx, &TaskKind::Create, &plan.tables)).await?;
     Box::pin(saved_access::record_initial(ctx)).await?;

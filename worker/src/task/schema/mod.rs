@@ -1,5 +1,6 @@
 //! Tasks that create and drop tables, indexes, foreign keys and other objects on the target.
 
+pub(super) mod counters;
 pub(super) mod create_foreign_keys;
 pub(super) mod create_indexes;
 pub(super) mod create_objects;

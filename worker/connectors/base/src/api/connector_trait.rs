@@ -13,6 +13,7 @@ use common::protocol::server_capacity::ServerCapacity;
 use common::row::digest::Digest;
 use common::row::key_range::HeapLayout;
 use common::schema::access_control::{AccessRule, rules_for_job};
+use common::schema::counters::{CounterFloor, LaggingCounter};
 use common::schema::inventory::Item;
 use common::schema::inventory::reconcile::CatalogEntry;
 use common::schema::locale::DatabaseLocale;
@@ -274,6 +275,20 @@ pub trait Connector: Send + Sync {
         Ok(values)
     }
 
+    /// Returns the target's counters that are below their floors or would repeat a value of their column.
+    async fn lagging_counters(&self, floors: &[CounterFloor<'_>]) -> Result<Vec<LaggingCounter>> {
+        let tables = Vec::from_iter(floors.iter().map(|(table, _)| *table));
+        Ok(LaggingCounter::among(
+            floors,
+            self.next_values(&tables).await?,
+        ))
+    }
+
+    /// Advances the target's counters to their floors and past the values of their columns. Idempotent.
+    async fn advance_counters(&self, _: &[CounterFloor<'_>]) -> Result<()> {
+        Ok(())
+    }
+
     /// Lists the sequences, on engines that have them. Without `finds_links`, none counts as linked.
     async fn sequences(&self, _: Role, _finds_links: bool) -> Result<Vec<Sequence>> {
         Ok(Vec::new())
@@ -454,6 +469,11 @@ pub trait Connector: Send + Sync {
     /// Starts the scheduled jobs among a job's `objects`, which were created paused. Opening a write
     /// block does that too.
     async fn start_scheduled_jobs(&self, _objects: &[SchemaObject]) -> Result<()> {
+        Ok(())
+    }
+
+    /// Switches the paused settings back on that run nothing by themselves, such as pg_partman's.
+    async fn resume_passive_settings(&self) -> Result<()> {
         Ok(())
     }
 

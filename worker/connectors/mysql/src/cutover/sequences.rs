@@ -8,7 +8,7 @@ use common::base::limits;
 use common::cutover::SequenceValue;
 use common::cutover::key_generators::KeyGenerator;
 use common::cutover::named_sequences::{Sequence, SequenceAdvance, SequenceState};
-use common::plan::TablePlan;
+use common::schema::counters::CounterFloor;
 use common::schema::{CanonicalType, Column, ColumnDefault, TableRef, TableSchema};
 use connector_base::{Result, Role, WriteBlockRequest};
 
@@ -161,7 +161,7 @@ pub(crate) async fn read_states(
     let mut session = host.open(role, SessionUse::Read).await?;
     let queries = Vec::from_iter(names.iter().map(|name| {
         format!(
-            "SELECT next_not_cached_value, `increment` FROM {}",
+            "SELECT next_not_cached_value, `increment`, cycle_option FROM {}",
             qualified_name(host, name)
         )
     }));
@@ -194,11 +194,10 @@ pub(crate) async fn advance_named(
     Ok(())
 }
 
-/// Moves the target's sequences past the values of their columns. A point-in-time restore has only
-/// an earlier value of a sequence that was dropped or restarted later.
-pub(crate) async fn advance_past_rows(host: &MysqlHost, tables: &[TablePlan]) -> Result<()> {
+/// Moves the target's sequences past the values of their columns.
+pub(crate) async fn advance_past_rows(host: &MysqlHost, tables: &[CounterFloor<'_>]) -> Result<()> {
     let mut columns = Vec::new();
-    for table in tables.iter().map(|plan| &plan.target) {
+    for &(table, _) in tables {
         for column in &table.columns {
             columns.extend(default_sequence(column).map(|sequence| (table, column, sequence)));
         }

@@ -28,7 +28,6 @@ use crate::catalog::occupancy::table_state;
 use crate::catalog::type_mapping::{self, TypeClass, normalize_type};
 use crate::connection::quote::{database_of, quote_ident, table_name, text_literal};
 use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
-use crate::cutover::sequences;
 use crate::load::metadata_tables;
 
 const TABLE_EXISTS: u16 = 1050;
@@ -108,11 +107,7 @@ async fn finish_objects(
     // A task of an aborted cutover may have created the objects already.
     let may_exist = work.spec.follow == FollowMode::Live;
     ddl.is_retry = register_session(ddl, host, work).await? || may_exist;
-    create_objects::create_objects(ddl, objects_db, work, ObjectStage::AfterData).await?;
-    if work.spec.has_recovery_target() {
-        Box::pin(sequences::advance_past_rows(host, &work.tables)).await?;
-    }
-    Ok(())
+    create_objects::create_objects(ddl, objects_db, work, ObjectStage::AfterData).await
 }
 
 /// Gives loaded tables the source's storage engine, if the job requests it or their columns were widened

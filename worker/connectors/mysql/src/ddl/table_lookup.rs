@@ -20,6 +20,8 @@ pub(crate) const FOREIGN_KEY_NAMES: TableProperty = TableProperty(
     "IF(constraint_type = 'FOREIGN KEY', constraint_name, NULL)",
     "table_constraints",
 );
+/// The next `AUTO_INCREMENT` value of each existing table.
+pub(crate) const NEXT_VALUE: TableProperty = TableProperty("COALESCE(auto_increment, 1)", "tables");
 const AUTO_INCREMENT: TableProperty = TableProperty("auto_increment", "tables");
 
 /// Returns the non-null values of a property for each of `tables`, which must not be empty.

@@ -166,13 +166,7 @@ pub(crate) async fn run_ddl_task(
             let table = work.table(*table)?;
             drop_removed_table(&mut ddl, table, &work.tables).await
         }
-        TaskKind::Objects => {
-            create_objects::create_post_data_objects(&mut ddl, &work).await?;
-            if work.spec.has_recovery_target() {
-                sequences_after_copy::advance_past_rows(&mut ddl, &work).await?;
-            }
-            Ok(())
-        }
+        TaskKind::Objects => create_objects::create_post_data_objects(&mut ddl, &work).await,
         other => {
             let what = format!("task {} is not a DDL task", other.name());
             Err(Error::permanent(Code::Internal, what))

@@ -8,10 +8,11 @@ use std::collections::BTreeSet;
 use common::base::limits;
 use common::cutover::named_sequences::{SequenceAdvance, SequenceState};
 use common::schema::TableRef;
+use common::schema::counters::{CounterFloor, LaggingCounter};
 use connector_base::{Result, Role};
 use serde::Deserialize;
 
-use super::sql_builder::qualified_name;
+use super::sql_builder::{qualified_name, qualified_table_name, text_array};
 use crate::catalog::sequence_links::default_sequence_sql;
 use crate::catalog::table_queries::query_as;
 use crate::connection::quote::{ident, quote_literal};
@@ -112,6 +113,14 @@ impl SequenceColumn {
         scan_rows: bool,
         mode: SequenceMove,
     ) -> Option<String> {
+        let (distance, increment) = (self.distance(counter, scan_rows)?, self.increment);
+        let step = increment.unsigned_abs();
+        let next = format!("s.next + div({distance} + {step} - 1, {step}) * ({increment})");
+        Some(set_next(&self.sequence, &next, mode))
+    }
+
+    /// Returns an SQL expression for the amount by which `s.next` lags behind the bounds of [`Self::advance`].
+    fn distance(&self, counter: Option<u64>, scan_rows: bool) -> Option<String> {
         let (increment, last) = (i128::from(self.increment), i128::from(self.last_usable));
         let counter = counter.filter(|next| increment > 0 && i128::from(*next) <= last);
         let mut distances = Vec::from_iter(counter.map(|next| format!("{next} - s.next")));
@@ -123,14 +132,86 @@ impl SequenceColumn {
                 format!("s.next - (SELECT ceil(min({column})::numeric) - 1 FROM {table} WHERE {column} >= {limit})")
             });
         }
-        if distances.is_empty() {
-            return None;
-        }
-        let (distances, step) = (distances.join(", "), increment.abs());
-        let next =
-            format!("s.next + div(greatest(0, {distances}) + {step} - 1, {step}) * ({increment})");
-        Some(set_next(&self.sequence, &next, mode))
+        (!distances.is_empty()).then(|| format!("greatest(0, {})", distances.join(", ")))
     }
+}
+
+/// Returns the sequence-backed columns of the tables, each with its floor. A cycling sequence has no
+/// order to keep.
+async fn columns_with_floors(
+    session: &mut PgSession,
+    host: &PgEndpoint,
+    floors: &[CounterFloor<'_>],
+) -> Result<Vec<(SequenceColumn, Option<u64>)>> {
+    let names = floors
+        .iter()
+        .map(|(table, _)| qualified_table_name(table, &host.schema));
+    let columns = sequence_columns(session, &text_array(&Vec::from_iter(names))).await?;
+    let with_floor = |column: SequenceColumn| {
+        let (table, floor) = floors.get(column.table_index as usize)?;
+        let is_counted = table
+            .counter_column()
+            .is_some_and(|first| first.name == column.column);
+        (!column.cycles).then(|| (column, floor.filter(|_| is_counted)))
+    };
+    Ok(columns.into_iter().filter_map(with_floor).collect())
+}
+
+/// Implements `Connector::lagging_counters`.
+pub(crate) async fn find_lagging(
+    host: &PgEndpoint,
+    floors: &[CounterFloor<'_>],
+) -> Result<Vec<LaggingCounter>> {
+    let mut session = host.open(Role::Target, PgPurpose::Read).await?;
+    session.set_search_path(&[&host.schema]).await?;
+    let columns = columns_with_floors(&mut session, host, floors).await?;
+    let queries = Vec::from_iter(columns.iter().filter_map(|(column, floor)| {
+        let SequenceColumn { sequence, increment, .. } = column;
+        // The statement takes its snapshot before it reads the sequence, so concurrent inserts cause no lag.
+        Some(format!(
+            "SELECT {}::text, s.next::text, (s.next + {} * ({}))::text FROM (SELECT last_value::numeric + \
+             is_called::int * ({increment})::numeric AS next FROM {sequence}) s",
+            quote_literal(sequence),
+            column.distance(*floor, true)?,
+            increment.signum()
+        ))
+    }));
+    let mut lagging = Vec::new();
+    if !queries.is_empty() {
+        // A column may have no index.
+        for row in session
+            .rows_within(&queries.join("; "), limits::DDL_DEADLINE_MS)
+            .await?
+        {
+            if let Ok([Some(name), Some(next), Some(required)]) = <[_; 3]>::try_from(row)
+                && next != required
+            {
+                lagging.push(LaggingCounter {
+                    name,
+                    next,
+                    required,
+                });
+            }
+        }
+    }
+    Ok(lagging)
+}
+
+/// Implements `Connector::advance_counters`. Applications may be using the sequences.
+pub(crate) async fn advance_to_floors(
+    host: &PgEndpoint,
+    floors: &[CounterFloor<'_>],
+) -> Result<()> {
+    let mut session = host.open(Role::Target, PgPurpose::Ddl).await?;
+    let columns = columns_with_floors(&mut session, host, floors).await?;
+    let statements = columns
+        .iter()
+        .filter_map(|(column, floor)| column.advance(*floor, true, SequenceMove::Shared));
+    let sql = Vec::from_iter(statements).join("; ");
+    if !sql.is_empty() {
+        session.run_within(&sql, limits::DDL_DEADLINE_MS).await?;
+    }
+    Ok(())
 }
 
 /// Implements `Connector::sequence_states`.
@@ -144,8 +225,8 @@ pub(crate) async fn read_states(
     for names in names.chunks(limits::BATCH_TABLES_MAX) {
         let queries = Vec::from_iter(names.iter().map(|name| {
             format!(
-                "SELECT (last_value::numeric + is_called::int * seqincrement)::text, seqincrement::text \
-                 FROM {} s JOIN pg_catalog.pg_sequence ON seqrelid = s.tableoid",
+                "SELECT (last_value::numeric + is_called::int * seqincrement)::text, seqincrement::text, \
+                 seqcycle::int::text FROM {} s JOIN pg_catalog.pg_sequence ON seqrelid = s.tableoid",
                 qualified_name(name, &host.schema)
             )
         }));

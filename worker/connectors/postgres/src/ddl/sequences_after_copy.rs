@@ -194,19 +194,6 @@ pub(super) async fn advance_sequences(
     Ok(ddl.execute_each(&statements).await?)
 }
 
-/// Moves sequences past the values of their columns. The WAL does not show that a sequence was
-/// restarted, so the values that a point-in-time restore knows can both be too low.
-pub(crate) async fn advance_past_rows(ddl: &mut DdlSession, work: &DdlRequest) -> Result<()> {
-    let mut columns = read_job_columns(ddl, work).await?;
-    columns.retain(|column| !column.cycles);
-    let statements = Vec::from_iter(
-        columns
-            .iter()
-            .filter_map(|column| column.advance(None, true, SequenceMove::Forward)),
-    );
-    Ok(ddl.execute_each(&statements).await?)
-}
-
 fn first_counter(table: &TableSchema) -> Option<usize> {
     { table.columns.iter() }.position(|column| column.auto_increment)
 }

@@ -10,6 +10,7 @@ use common::engine::type_name_parser::contains_word;
 use common::plan::{Plan, TablePlan};
 use common::protocol::lease::WorkUnit;
 use common::protocol::task::TaskKind;
+use common::schema::counters::CounterFloor;
 use common::schema::{Column, Engine, ForeignKey, Index, TableSchema};
 use common::spec::job::TargetMode;
 use connector_base::shared::fault_injection;
@@ -582,6 +583,24 @@ fn create_index_sql(table: &TableSchema, index: &Index) -> String {
         quote(&table.name),
         keys.unwrap_or_default()
     )
+}
+
+/// Implements `Connector::advance_counters`.
+pub(crate) async fn advance_to_floors(
+    session: &mut SqliteSession,
+    floors: &[CounterFloor<'_>],
+) -> Result<()> {
+    for &(table, floor) in floors {
+        let next = crate::catalog::inspection::next_autoincrement(session, &table.name).await?;
+        if floor > next.or(Some(1)) {
+            let counted = TableSchema {
+                auto_increment: floor,
+                ..table.clone()
+            };
+            set_next_value(session, &counted).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Advances the table's `AUTOINCREMENT` counter to the source's value. Never lowers it.
