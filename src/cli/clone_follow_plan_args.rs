@@ -46,7 +46,7 @@ pub struct JobArgs {
     pub exclude: Vec<String>,
     /// Accept a lossy conversion for matching columns, such as zero-date:orders.placed or
     /// 'nul-in-text:*' (may be repeated); `sterna explain` lists the codes;
-    /// omitted-protection:NAME and omitted-rows:NAME accept an omission
+    /// a refusal prints the flag for each omission, such as omitted-rows:NAME
     #[arg(long, value_name = "CODE:TABLE.COLUMN")]
     #[arg(help_heading = heading::MAPPING)]
     pub accept: Vec<LossAcceptance>,
@@ -83,6 +83,10 @@ pub struct JobArgs {
     /// rows that only the target has are lost
     #[arg(long, help_heading = heading::TARGET)]
     pub overwrite_active_target: bool,
+    /// Start the copied events and pg_cron jobs at the end; otherwise only a cutover or `sterna
+    /// complete` starts them
+    #[arg(long, help_heading = heading::TARGET)]
+    pub start_scheduled_jobs: bool,
     /// Choose how the copy is verified [default: full]
     #[arg(long, value_enum, help_heading = heading::CONSISTENCY)]
     pub verify: Option<VerifyModeArg>,
@@ -98,7 +102,7 @@ pub struct JobArgs {
     #[arg(help_heading = heading::CONSISTENCY)]
     pub no_replay: bool,
     /// Read one consistent snapshot even if the binlog or WAL could be replayed
-    #[arg(long, conflicts_with_all = ["follow", "no_replay", "allow_changing_source"])]
+    #[arg(long, conflicts_with_all = ["follow", "no_replay"])]
     #[arg(help_heading = heading::CONSISTENCY)]
     pub snapshot: bool,
     /// Allow blocking writes on a MySQL or MariaDB source for up to two seconds, so that several

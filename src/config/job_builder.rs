@@ -187,13 +187,18 @@ pub fn resolve_urls(mut definition: JobDefinition) -> Result<JobDefinition> {
     Ok(definition)
 }
 
-/// Applies command-line options to a job. Lists extend those of the job file; `--table` and single
-/// values replace them.
-pub fn apply_options(args: &JobArgs, spec: &mut JobSpec) {
+fn apply_selection(args: &JobArgs, spec: &mut JobSpec) {
     if !args.tables.is_empty() {
         spec.include.clone_from(&args.tables);
     }
     spec.exclude.extend(args.exclude.iter().cloned());
+    spec.large_objects |= args.large_objects;
+}
+
+/// Applies command-line options to a job. Lists extend those of the job file; `--table` and single
+/// values replace them.
+pub fn apply_options(args: &JobArgs, spec: &mut JobSpec) {
+    apply_selection(args, spec);
     spec.accept.extend(args.accept.iter().cloned());
     spec.casts.extend(args.casts.iter().cloned());
     if let Some(zone) = &args.time_zone {
@@ -205,7 +210,6 @@ pub fn apply_options(args: &JobArgs, spec: &mut JobSpec) {
     spec.schema_map.extend(args.schemas.iter().cloned());
     spec.overwrite_active_target |= args.overwrite_active_target;
     spec.start_scheduled_jobs |= args.start_scheduled_jobs;
-    spec.large_objects |= args.large_objects;
     spec.throttle.governor &= !args.no_governor;
     spec.set_replica_identity |= args.set_replica_identity;
     if args.publication.is_some() {

@@ -78,6 +78,7 @@ fn option_keys(spec: &JobSpec) -> Vec<(&'static str, serde_json::Value)> {
         ("schema_map", spec.schema_map.iter().cloned().collect()),
         ("large_objects", json!(spec.large_objects)),
         ("grants", json!(spec.grants)),
+        ("start_scheduled_jobs", json!(spec.start_scheduled_jobs)),
         ("verify", json!(spec.verify)),
         ("allow_changing_source", json!(spec.allow_changing_source)),
         ("target.mode", json!(spec.target_mode)),

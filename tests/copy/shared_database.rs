@@ -127,25 +127,23 @@ async fn shared_sequences_are_never_moved_back() {
     let target_sql = "SELECT setval('mine_id_seq', 50), setval('theirs_id_seq', 50), setval('ahead', 50), setval('down', -50)";
     source.exec(&[tables, source_sql]).await;
     target.exec(&[tables, target_sql]).await;
-    let assert_values = async |mine: u32| {
-        let all = format!(
-            "SELECT array_agg(last_value ORDER BY sequencename) = '{{50,7,-50,{mine},50}}' FROM pg_sequences"
-        );
-        assert_eq!(target.query_bool(&all).await, Ok(true), "{mine}");
+    let assert_values = async || {
+        let all = "SELECT array_agg(last_value ORDER BY sequencename) = '{50,7,-50,50,50}' FROM pg_sequences";
+        assert_eq!(target.query_bool(all).await, Ok(true));
     };
     let appended = lab
         .clone(&source, &target, &["--target-mode", "append"])
         .run()
         .await;
     assert_eq!(appended.code, 0, "{appended}");
-    assert_values(50).await;
+    assert_values().await;
     lab.copy(
         &source,
         &target,
         &["-t", "mine", "--target-mode", "truncate"],
     )
     .await;
-    assert_values(1).await;
+    assert_values().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -194,4 +192,28 @@ async fn table_with_only_column_privileges_can_be_excluded() {
         Ok(true)
     );
     source.exec(&["DROP USER tenant"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn recreating_one_table_replaces_only_what_it_uses() {
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
+    let source = lab.database(Kind::Postgres, "staging").await;
+    let target = lab.database(Kind::Postgres, "production").await;
+    for (side, labels, number) in [(&source, "'old', 'new'", 1), (&target, "'old'", 15)] {
+        let schema = format!(
+            "CREATE TYPE era AS ENUM ({labels}); CREATE TABLE country (eras era[]);
+            INSERT INTO country VALUES (enum_range(NULL::era)); CREATE SEQUENCE invoice START {number};
+            CREATE FUNCTION rate() RETURNS int LANGUAGE sql AS 'SELECT {number}'"
+        );
+        side.exec(&[schema]).await;
+    }
+    lab.copy(
+        &source,
+        &target,
+        &["-t", "country", "--target-mode", "recreate"],
+    )
+    .await;
+    let holds =
+        "SELECT rate() = 15 AND nextval('invoice') = 15 AND 'new' = ANY (eras) FROM country";
+    assert_eq!(target.query_bool(holds).await, Ok(true));
 }

@@ -77,9 +77,7 @@ async fn cross_database_view_reads_the_target_database() {
     let first = "INSERT INTO bill VALUES (2)";
     let all = [bill, first, abs, &view, &pairs, &typed, &trigger];
     source.exec(&all).await;
-    let copied = lab.clone(&source, &target, &[]).ok().await;
-    let named = format!("procedure more refers to database {}", source.name);
-    assert!(copied.stdout.contains(&named), "{copied}");
+    lab.clone(&source, &target, &[]).ok().await;
     target.exec(&["INSERT INTO bill VALUES (3)"]).await;
     let all = target
         .query_bool("SELECT COUNT(*) = 3 AND MAX(id) = 13 FROM bills")
@@ -89,6 +87,19 @@ async fn cross_database_view_reads_the_target_database() {
         .query_bool("SELECT COUNT(*) = 2 AND MAX(id) = 13 AND MIN(n) = 101 FROM pairs")
         .await;
     assert_eq!(joined, Ok(true));
+    target.exec(&["CALL more()"]).await;
+    let is_unchanged = source.query_bool("SELECT COUNT(*) = 1 FROM bill").await;
+    assert_eq!(is_unchanged, Ok(true));
+
+    // Dynamic SQL cannot be rewritten.
+    let dynamic = format!(
+        "CREATE PROCEDURE wipe() EXECUTE IMMEDIATE 'DELETE FROM {}.bill'",
+        source.name
+    );
+    source.exec(&[dynamic]).await;
+    let again = lab.clone(&source, &target, &["--target-mode", "recreate"]);
+    let refused = again.run().await;
+    assert!(refused.stderr.contains("changed-results:wipe"), "{refused}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

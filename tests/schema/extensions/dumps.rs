@@ -62,7 +62,10 @@ async fn clone_and_restore_list_every_difference() {
     };
     let (from, to) = (source.url(DATABASE), target.url(DATABASE));
     let sterna = |args: &[&str]| Sterna::new(dir.path(), args).args(&["-o", "json"]);
-    let status = sterna(&["clone", &from, &to]).ok().await.json();
+    let status = sterna(&["clone", &from, &to, "--start-scheduled-jobs"])
+        .ok()
+        .await
+        .json();
     assert_differences_are_listed(&source, &target, &status);
     sterna(&["verify", &from, &to]).ok().await;
     target.sql(
@@ -78,9 +81,14 @@ async fn clone_and_restore_list_every_difference() {
     let archive = format!("file://{}", dir.file("archive"));
     sterna(&["backup", "create", &from, &archive]).ok().await;
     let restored = PgServer::start_with_extensions(&[]).expect("installed");
-    let status = sterna(&["restore", &archive, &restored.url(DATABASE)])
-        .ok()
-        .await
-        .json();
+    let status = sterna(&[
+        "restore",
+        &archive,
+        &restored.url(DATABASE),
+        "--start-scheduled-jobs",
+    ])
+    .ok()
+    .await
+    .json();
     assert_differences_are_listed(&source, &restored, &status);
 }

@@ -124,7 +124,7 @@ async fn an_incremental_backup_has_the_current_jobs() {
     Sterna::new(dir.path(), &["restore", &archive, &target.url(DATABASE)])
         .ok()
         .await;
-    assert_eq!(running(&target), "kept: SELECT 1, 100 x 1");
+    assert_eq!(running(&target), "100 x 1");
     assert_eq!(
         target.sql(DATABASE, "SELECT count(*) FROM cron.job_run_details"),
         "5000"
@@ -146,6 +146,7 @@ async fn an_incremental_backup_has_the_current_jobs() {
         &recovered.url(DATABASE),
         "--to-time",
         &time,
+        "--start-scheduled-jobs",
     ];
     Sterna::new(dir.path(), &restore).ok().await;
     assert_eq!(recovered.sql(DATABASE, "SELECT count(*) FROM visit"), "2");
@@ -153,7 +154,7 @@ async fn an_incremental_backup_has_the_current_jobs() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn completion_starts_only_the_events_that_run_on_the_source() {
+async fn a_copy_starts_the_events_of_the_source_only_on_request() {
     for kind in [Kind::Mariadb, Kind::Mysql9] {
         let Some(env) = TestEnv::new(&[kind]).await else {
             continue;
@@ -171,6 +172,10 @@ async fn completion_starts_only_the_events_that_run_on_the_source() {
         }
         source.exec(&setup).await;
         env.copy(&source, &target, &[]).await;
+        let enabled = "SELECT event_name FROM information_schema.events WHERE event_schema = DATABASE() AND status = 'ENABLED'";
+        assert_eq!(query_strings(&target, enabled).await, [""; 0]);
+        let starting = ["--target-mode", "recreate", "--start-scheduled-jobs"];
+        env.copy(&source, &target, &starting).await;
         let sql = "SELECT concat_ws(' ', event_name, status, collation_connection) FROM information_schema.events \
                    WHERE event_schema = DATABASE() ORDER BY 1";
         assert_eq!(

@@ -23,6 +23,7 @@ use crate::schema::{
     EndpointFacts, Engine, ExistingObjects, Omission, SchemaObject, TableRef, TableSchema,
 };
 use crate::spec::job::{JobPurpose, JobSpec};
+use crate::transform::table_schema::database_references::redirect_to_target;
 
 const PROCEDURAL_KINDS: [&str; 3] = ["function", "procedure", "trigger"];
 
@@ -44,6 +45,8 @@ pub struct PortStep<'a> {
 pub struct Porting<'a> {
     pub steps: Vec<PortStep<'a>>,
     pub omitted: Vec<ObjectStatus>,
+    /// What the steps leave out of the objects that they create.
+    pub items: Vec<Item>,
 }
 
 impl Porting<'_> {
@@ -101,7 +104,11 @@ pub(super) fn plan_objects(
     let sources = source_objects(plan, spec, objects, tables);
     plan.ported = sources.into_iter().map(PortedObject::planned).collect();
     plan.strategy.ports_objects = spec.creates_objects();
-    let Porting { steps, mut omitted } = port_objects(plan, spec);
+    let Porting {
+        steps,
+        mut omitted,
+        items,
+    } = port_objects(plan, spec);
     for step in steps {
         let adopted = "the job creates no objects on a target that was loaded separately";
         let reason = step
@@ -110,6 +117,7 @@ pub(super) fn plan_objects(
         omitted.extend(reason.map(|reason| ObjectStatus::omitted(&step.object.source, reason)));
     }
     record_states(plan, omitted);
+    plan.withdraw_items(items);
     let created = plan.tables.iter().filter(|table| !exists(&table.target));
     let engine = plan.source.engine;
     plan.omissions
@@ -333,7 +341,8 @@ fn carry_objects<'a>(plan: &'a Plan, spec: &JobSpec, porting: &mut Porting<'a>) 
         engine
             .dialect()
             .respell(&plan.target.version, Vec::new(), &mut adapted);
-        let [adapted] = adapted;
+        let [mut adapted] = adapted;
+        porting.items.extend(redirect_to_target(&mut adapted, spec));
         // A job that fills existing tables could not be repeated once they have triggers.
         let is_withheld = adapted.kind == "trigger" && !spec.makes_tables();
         steps.insert(position, porting.steps.len());

@@ -306,6 +306,9 @@ pub struct JobSpec {
     /// Also migrate the accounts that have privileges on the source database.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub grants: bool,
+    /// Start the copied events and pg_cron jobs when a one-time copy or a restore completes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub start_scheduled_jobs: bool,
     /// The handling of writes to the source while the job runs.
     #[serde(default)]
     pub follow: FollowMode,
@@ -459,6 +462,7 @@ impl JobSpec {
             infinite_zero_dates: false,
             schema_map: Vec::new(),
             large_objects: false,
+            start_scheduled_jobs: false,
             grants: false,
             follow: FollowMode::default(),
             drift: DriftMode::default(),
@@ -526,6 +530,12 @@ impl JobSpec {
                 self.target_mode,
                 TargetMode::Recreate | TargetMode::Truncate
             )
+    }
+
+    /// Returns whether the target runs the scheduled jobs once the job has completed. Only a live job
+    /// hands the source's role to the target; any other copy exists beside its source.
+    pub fn starts_scheduled_jobs(&self) -> bool {
+        self.start_scheduled_jobs || self.follow == FollowMode::Live
     }
 
     /// Returns whether the job discards rows that the target had before it started.

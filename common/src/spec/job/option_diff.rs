@@ -98,7 +98,7 @@ fn compare_conversions(left: &JobSpec, right: &JobSpec) -> [OptionComparison; 5]
     ]
 }
 
-fn compare_fixed_options(left: &JobSpec, right: &JobSpec) -> [OptionComparison; 19] {
+fn compare_fixed_options(left: &JobSpec, right: &JobSpec) -> [OptionComparison; 20] {
     let sizes = |it: &JobSpec| (it.partition_bytes, it.bucket_bytes, it.split_bytes_min);
     let follow = if [left.follow, right.follow].contains(&FollowMode::Off) {
         "--no-replay"
@@ -139,6 +139,11 @@ fn compare_fixed_options(left: &JobSpec, right: &JobSpec) -> [OptionComparison; 
             "schema_map",
             "--map-schema",
             left.schema_map != right.schema_map,
+        ),
+        (
+            "start_scheduled_jobs",
+            "--start-scheduled-jobs",
+            left.start_scheduled_jobs != right.start_scheduled_jobs,
         ),
         (
             "large_objects",
@@ -267,7 +272,7 @@ mod tests {
     fn every_option_is_compared() {
         let before = JobSpec::new("j", Endpoint::new("sqlite:a"), Endpoint::new("sqlite:b"));
         let text = serde_json::json!({
-            "cutover": {"max_lag_ms": 1}, "grants": true,
+            "start_scheduled_jobs": true, "cutover": {"max_lag_ms": 1}, "grants": true,
             "name": "k", "source": Endpoint::new("sqlite:c"),
             "target": Endpoint::new("sqlite:d"), "include": ["x"],
             "exclude": ["x"], "target_mode": "append", "verify": "none",

@@ -155,6 +155,8 @@ sections! {
             "Copy PostgreSQL large objects even with table patterns or rules.";
         "grants": Boolean = Bool(false), ["--grants"],
             "Also copy accounts and their privileges (same engine only).";
+        "start_scheduled_jobs": Boolean = Bool(false), ["--start-scheduled-jobs"],
+            "Start the copied events and pg_cron jobs after a one-time copy or a restore.";
         "sequences": Tables(&SEQUENCE) = Unset, [], "Sequences to advance past the values of columns.";
         "table": Tables(&TABLE) = Unset, [], "Transformation rules.";
     }

@@ -300,6 +300,7 @@ impl JobFileParser {
             spec.verify = verify;
         }
         spec.allow_changing_source = self.read_bool(&fields, "allow_changing_source");
+        spec.start_scheduled_jobs = self.read_bool(&fields, "start_scheduled_jobs");
         spec.large_objects = self.read_bool(&fields, "large_objects");
         spec.grants = self.read_bool(&fields, "grants");
         if let Some(node) = fields.get("tables") {

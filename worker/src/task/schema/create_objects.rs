@@ -4,13 +4,16 @@
 
 use std::collections::BTreeSet;
 
+use super::counters;
 use common::base::error_code::ErrorClass;
 use common::cdc::FollowMode;
 use common::cutover::schema_changes;
+use common::plan::objects::is_other_product;
 use common::plan::preflight_result::{Check, CheckScope};
 use common::plan::{Plan, TablePlan};
 use common::protocol::task::{TaskKind, TaskResult};
-use common::schema::SchemaObject;
+use common::schema::{Catalog, SchemaObject};
+use common::spec::job::JobSpec;
 use connector_base::api::extension_data::OBJECT_KIND;
 use connector_base::{Connector, Error, Result};
 
@@ -40,7 +43,9 @@ pub(crate) async fn run(ctx: &TaskContext) -> Result<TaskResult> {
     };
     let mut rules = Vec::new();
     let keeps_owners = !plan.strategy.kept_owners.is_empty();
-    if (spec.grants || spec.migrates_database_settings() || keeps_owners) && !spec.target.is_archive() {
+    if (spec.grants || spec.migrates_database_settings() || keeps_owners)
+        && !spec.target.is_archive()
+    {
         rules = ctx
             .meter
             .timed(WaitOn::Source, access.read_migrated_rules())
@@ -97,7 +102,9 @@ async fn create_planned_objects(ctx: &TaskContext) -> Result<TaskResult> {
     }
     objects.extend(Box::pin(restricted_ddl::disabled_row_security(ctx)).await?);
     let tables = plan.tables.iter().map(TablePlan::definitions).collect();
-    restricted_ddl::run(ctx, TaskKind::Objects, tables, objects).await
+    let result = restricted_ddl::run(ctx, TaskKind::Objects, tables, objects).await?;
+    Box::pin(counters::restore_previous(ctx)).await?;
+    Ok(result)
 }
 
 async fn refresh(ctx: &TaskContext, objects: &mut Vec<SchemaObject>) -> Result<()> {
@@ -135,11 +142,31 @@ pub(crate) async fn start_scheduled_jobs(ctx: &TaskContext) -> Result<()> {
     if spec.has_recovery_target() && Box::pin(has_undated_jobs(&*ctx.source()?, spec)).await? {
         return Ok(());
     }
+    if !spec.starts_scheduled_jobs() {
+        return ctx.target()?.resume_passive_settings().await;
+    }
     let current = ctx.shared.contexts.fetch_current(ctx.lease.job, &ctx.job);
     if Box::pin(current).await?.has_switched {
         return Ok(());
     }
     ctx.target()?.start_scheduled_jobs(&plan.objects).await
+}
+
+/// Adds a note if the job copies scheduled jobs and leaves them paused.
+pub(crate) fn note_paused_jobs(spec: &JobSpec, catalog: &mut Catalog) {
+    let is_scheduled = |object: &SchemaObject| {
+        (object.kind == "event" || object.title() == "extension pg_cron")
+            && spec.selects_object(object)
+    };
+    let note = "events and pg_cron jobs stay paused, so that they do not run twice; if the target \
+                replaces the source, add --start-scheduled-jobs";
+    if spec.loads_live_database()
+        && !spec.starts_scheduled_jobs()
+        && !is_other_product(&catalog.source, &catalog.target)
+        && catalog.objects.iter().any(is_scheduled)
+    {
+        catalog.notes.push(note.to_owned());
+    }
 }
 
 fn may_have_scheduled_jobs(plan: &Plan) -> bool {

@@ -201,26 +201,6 @@ pub(crate) fn unqualify_trigger(trigger: &str) -> String {
     short + rest
 }
 
-/// Returns whether the body of a routine, trigger or event qualifies a table or routine with
-/// `database`.
-pub(crate) fn references_database(body: &str, database: &str) -> bool {
-    let (quoted, in_ansi) = (quote_ident(database), format!("\"{database}\""));
-    let is_it = |word: &str| {
-        let name = word.split_once('.').map(|(name, _)| name);
-        name.is_some_and(|name| [database, quoted.as_str(), in_ansi.as_str()].contains(&name))
-    };
-    let leads = ["from", "join", "into", "update", "call", "table"];
-    let mut words = body.split(|c: char| c.is_whitespace() || "(),;".contains(c));
-    let mut last = "";
-    words.any(|word| {
-        let found = is_it(word) && leads.iter().any(|lead| lead.eq_ignore_ascii_case(last));
-        if !word.is_empty() {
-            last = word;
-        }
-        found
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -277,21 +257,5 @@ mod tests {
         ] {
             assert_eq!(unqualify_trigger(typed), short);
         }
-    }
-
-    #[test]
-    fn detects_database_references_in_bodies() {
-        assert!(references_database(
-            "BEGIN insert  INTO `a`.log values (a.b); END",
-            "a"
-        ));
-        assert!(references_database(
-            "BEGIN call a.f(1); delete from \"a\".log; END",
-            "a"
-        ));
-        assert!(!references_database(
-            "select a.id from b.t a where a.id = 1",
-            "a"
-        ));
     }
 }

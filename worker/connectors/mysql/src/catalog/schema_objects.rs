@@ -8,7 +8,6 @@
 use std::collections::BTreeSet;
 
 use common::base::error_code::{Code, ErrorClass};
-use common::engine::archive;
 use common::schema::inventory::{Consequence, Item, Notes, Reason};
 use common::schema::{Engine, ObjectStage, SchemaObject, TableSchema};
 use common::spec::job::JobSpec;
@@ -30,8 +29,6 @@ pub(crate) struct CollectedObjects {
     pub objects: Vec<SchemaObject>,
     pub notes: Notes,
     pub definers: BTreeSet<String>,
-    /// The name of the source database, if the target database has a different name.
-    renamed: Option<String>,
 }
 
 /// Reads all non-table objects of `database` in creation order. Dependencies between views are not
@@ -57,12 +54,6 @@ pub(crate) async fn collect_objects(
     let mut found = CollectedObjects::default();
     // Other engines never run these statements.
     let is_migrated = { spec.target.engine() }.is_none_or(|engine| engine == Engine::Mysql);
-    let target_name = archive::url_database_name(&spec.target.url)
-        .filter(|target_name| is_migrated && target_name != database);
-    let may_rename = session.host().selection.is_none();
-    found.renamed = target_name
-        .filter(|_| may_rename)
-        .map(|_| database.to_owned());
     // For another engine, planning resolves the tables of a view under the job's rules.
     let missing = excluded_or_transformed(spec, database, if is_migrated { tables } else { &[] });
     let listings = &mut listing_queries(database);
@@ -491,14 +482,6 @@ impl CollectedObjects {
 
     fn add(&mut self, kind: &str, name: &str, statements: Vec<String>) -> &mut SchemaObject {
         let create = statements.last().map_or("", String::as_str);
-        let own = { self.renamed.iter() }
-            .find(|own| database_name_rewrite::references_database(create, own));
-        if let Some(own) = own.filter(|_| kind != "view") {
-            self.notes.push(format!(
-                "{kind} {name} refers to database {own} by name: on the target it still \
-                 refers to that database, not to the target database"
-            ));
-        }
         let definer = parse_definer(create);
         self.definers
             .extend(definer.map(|(account, _)| account.to_owned()));

@@ -240,6 +240,7 @@ fn object_statements(
         let is_kept = existing.iter().any(|it| {
             is_alteration(object)
                 && (it.kind.as_str(), &it.name) == (altered_kind(object), &object.name)
+                && (it.kind == "sequence" && work.spec.has_filters() || work.spec.restores_some())
                 && work.spec.leaves_alone(it)
         });
         let drops_namesake = object.kind.strip_prefix(REMOVAL_PREFIX) == Some("trigger")
@@ -499,7 +500,7 @@ async fn replace_routine(
 }
 
 /// Makes a `CREATE EVENT` statement create an enabled event in the stopped state, from which a cutover
-/// or the job's completion starts it. Returns other statements unchanged.
+/// or the job's completion may start it. Returns other statements unchanged.
 fn stopped_event(sql: &str) -> String {
     let is_event = parse_definer(sql)
         .is_some_and(|(_, clause)| sql[clause.end..].trim_start().starts_with("EVENT "));

@@ -105,11 +105,14 @@ pub(crate) async fn objects_to_drop(
     own.retain(|entry| {
         !entry.object.undo.is_empty() && planned.contains_key(&object_key(&entry.object))
     });
-    let is_replaced = |CatalogObject { object, .. }: &CatalogObject| {
+    let used = objects_used_by_selection(session, spec, tables).await?;
+    let is_replaced = |entry: &CatalogObject| {
+        let object = &entry.object;
         let planned = planned[&object_key(object)];
         let is_due = object.stage == ObjectStage::AfterData
             || !is_same_definition(&object.statements, &planned.statements);
-        is_due && !spec.leaves_alone(planned)
+        let is_used = used.contains(&entry.oid().to_string()) && !planned.is_administrative();
+        is_due && (is_used || !spec.leaves_alone(planned))
     };
     let replaced = own.iter().filter(|entry| is_replaced(entry));
     let replaced: Vec<String> = replaced.map(|entry| entry.oid().to_string()).collect();
@@ -124,6 +127,27 @@ pub(crate) async fn objects_to_drop(
     let in_job: BTreeSet<u32> = in_job.iter().map(|entry| entry.id).collect();
     own.retain(|entry| is_replaced(entry) || in_job.contains(&entry.oid()));
     Ok(own.into_iter().map(|entry| entry.object).collect())
+}
+
+/// Returns the OIDs of the types and routines that the selected `tables` of a copy use, also indirectly.
+/// They are replaced with the tables, whose new rows may not fit the old definitions.
+async fn objects_used_by_selection(
+    session: &mut PgSession,
+    spec: &JobSpec,
+    tables: &str,
+) -> Result<BTreeSet<String>> {
+    if !spec.recreates_some() || spec.restores_some() {
+        return Ok(BTreeSet::new());
+    }
+    // An array type is an internal part of its element type, and a trigger or default a part of its table.
+    let sql = format!(
+        "WITH RECURSIVE used(id) AS (SELECT unnest({tables}) UNION SELECT objid FROM pg_depend WHERE refobjid = \
+         ANY ({tables}) AND deptype IN ('a', 'i') UNION SELECT d.refobjid FROM used u JOIN pg_depend d ON \
+         d.objid = u.id AND d.refclassid IN ('pg_type'::regclass, 'pg_proc'::regclass)) SELECT id::text FROM used"
+    );
+    Ok(BTreeSet::from_iter(
+        query_first_column(session, &sql).await?,
+    ))
 }
 
 /// Returns the recursive CTE `goes`: the `roots`, their dependents, and the objects reached from

@@ -99,11 +99,16 @@ pub(crate) async fn create_objects(session: &mut SqliteSession, work: &DdlReques
         let name = pragma.name.split(' ').next();
         pragma.kind == "pragma" && own.iter().any(|own| own.name.split(' ').next() == name)
     };
+    let is_unrelated = |object: &SchemaObject| {
+        let (sql, mut tables) = (object.statements.concat(), work.tables.iter());
+        work.spec.recreates_some() && !tables.any(|table| contains_word(&sql, &table.target.name))
+    };
     for object in &work.objects {
         let replaces = work.spec.target_mode == TargetMode::Recreate;
         match object_state(object, &existing) {
             SqliteObjectState::Identical => continue,
             SqliteObjectState::Different if work.spec.leaves_alone(object) => continue,
+            SqliteObjectState::Different if is_unrelated(object) => continue,
             SqliteObjectState::Different if !replaces && object.optional => continue,
             SqliteObjectState::Different if !replaces => {
                 return Err(object_conflicts::object_conflict_error(&[object]));

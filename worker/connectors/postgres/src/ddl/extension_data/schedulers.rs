@@ -199,12 +199,22 @@ pub(super) fn resume_trial(table: &ConfigTable) -> String {
 
 /// Resumes the jobs that Sterna has paused.
 pub(crate) async fn resume(session: &mut PgSession) -> Result<()> {
+    resume_except(session, None).await
+}
+
+/// Resumes pg_partman's partition sets, whose maintenance runs only if something else calls it.
+pub(crate) async fn resume_passive(session: &mut PgSession) -> Result<()> {
+    resume_except(session, Some(CRON_JOBS)).await
+}
+
+async fn resume_except(session: &mut PgSession, skipped_table: Option<&str>) -> Result<()> {
     let any = "SELECT 1::text FROM pg_extension WHERE extname IN ('pg_cron', 'pg_partman') LIMIT 1";
     if session.scalar(any).await?.is_none() {
         return Ok(());
     }
     for table in extension_tables::read(session).await? {
-        let Some(switch) = Switch::find(&table).filter(|_| table.is_readable) else {
+        let is_due = table.is_readable && skipped_table != Some(table.name.as_str());
+        let Some(switch) = Switch::find(&table).filter(|_| is_due) else {
             continue;
         };
         let Switch {
