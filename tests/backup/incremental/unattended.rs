@@ -171,7 +171,12 @@ async fn deferred_tables_are_restored_with_foreign_keys_and_after_set_logged() {
         assert_eq!(dump(&chain.restore(&[]).await.1), dump(source), "{change}");
     }
     // The copy of the child is older than the deletion of its parent.
-    let accepted = ["--to-time", &moment, "--accept", "changed-results:*cache"];
+    let accepted = [
+        "--to-time",
+        &moment,
+        "--accept=changed-results:*cache",
+        "--accept=omitted-integrity:*cache",
+    ];
     let (restore, restored) = chain.restore(&accepted).await;
     restore.expect_ok();
     let is_valid = "SELECT convalidated FROM pg_constraint WHERE contype = 'f'";
