@@ -182,7 +182,7 @@ async fn postgres_settings_do_not_change_results() {
     }
     server.sql("shop", &script);
     let url = format!("postgres://mover@127.0.0.1:{}", server.port);
-    let change = "INSERT INTO item SELECT 2, note || '''', seen, day, span, ratio, raw, tags, mood FROM item";
+    let change = "INSERT INTO item SELECT nextval('item_id_seq'), note || '''', seen, day, span, ratio, raw, tags, mood FROM item";
     migrate(&url, &[], async { drop(server.sql("shop", change)) }).await;
     let all = "TABLE item ORDER BY 1; SELECT pg_get_viewdef('recent'), nextval('item_id_seq');
         SELECT pg_get_expr(adbin, adrelid) FROM pg_attrdef WHERE adrelid = 'item'::regclass ORDER BY 1;
