@@ -384,6 +384,19 @@ async fn a_new_column_of_a_masked_table_needs_a_rule() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_resync_asks_whether_two_tables_have_exchanged_names() {
+    const RULE: &str = "table=[{ name = 'person', column = [{ name = 'mail', drop = true }] }]";
+    let schema = "PRAGMA journal_mode = WAL
+        CREATE TABLE person (id int PRIMARY KEY, mail text)
+        CREATE TABLE twin (id int PRIMARY KEY, mail text)";
+    let deployment = Deployment::start([Kind::Sqlite; 2], [schema, ""], &["--set", RULE]).await;
+    let stopped = deployment.refusal(&["--resync"]).await;
+    assert!(stopped.contains("--accept omitted-protection:twin"), "{stopped}");
+    let confirmed = ["--accept=omitted-protection:twin", "--resync", "--complete"];
+    deployment.job().args(&confirmed).ok().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_untraced_rename_does_not_reveal_masked_values() {
     const RULE: &str =
         "table=[{ name = 'person', column = [{ name = 'mail', mask = { redact = 'x' } }] }]";

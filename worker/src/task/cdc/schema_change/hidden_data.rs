@@ -109,10 +109,13 @@ pub(crate) fn ensure_hidden(
     let group = spec.shard_member().ok().flatten();
     let known = BTreeMap::from_iter(plans.iter().map(|it| (it.source.full_name(), it)));
     let read = BTreeMap::from_iter(read.iter().map(|it| (it.full_name(), *it)));
-    let unprotected = Vec::from_iter(read.iter().filter(|(name, now)| match known.get(*name) {
+    let mut unprotected = Vec::from_iter(read.iter().filter(|(name, now)| match known.get(*name) {
         Some(plan) => !plan.hides_data_from_group(group.as_ref()),
         None => spec.rule_of(now).is_none() && !spec.include.contains(&exact_pattern(name)),
     }));
+    // Only the exact name counts, because the user gave a wildcard for other findings.
+    let accepted = BTreeSet::from_iter(spec.accept.iter().map(ToString::to_string));
+    unprotected.retain(|(name, _)| !accepted.contains(&confirmation(name)));
     for (no, plan) in (0u32..)
         .map(TableNo)
         .zip(plans)
@@ -145,13 +148,11 @@ pub(crate) fn ensure_hidden(
                     && !is_alike(&before.source, now)
             });
             // Nothing shows that two tables with the same columns have exchanged their names.
-            let is_twin = now.member.is_none()
-                && column_names(now).eq(column_names(&plan.source))
-                && !spec.include.contains(&exact_pattern(name));
+            let is_twin = now.member.is_none() && column_names(now).eq(column_names(&plan.source));
             if is_twin || may_be_renamed(plan, presence, now, is_new) {
                 let way = match presence {
                     Presence::Gone => format!("if {old} was dropped, exclude it"),
-                    _ => format!("if it is another table, name {name} exactly in `tables.include`"),
+                    _ => format!("if it is another table, add --accept {}", naming::shell_word(&confirmation(name))),
                 };
                 let what = format!(
                     "table {name} may be {old} under another name, and would be copied without its rule; {way}"
@@ -161,6 +162,11 @@ pub(crate) fn ensure_hidden(
         }
     }
     Ok(())
+}
+
+/// Returns the acceptance by which the user states that `table` holds no hidden data.
+fn confirmation(table: &str) -> String {
+    format!("omitted-protection:{}", exact_pattern(table))
 }
 
 fn exclusion(table: &str) -> Remedy {
