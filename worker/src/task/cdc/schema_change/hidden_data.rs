@@ -150,18 +150,23 @@ pub(crate) fn ensure_hidden(
             // Nothing shows that two tables with the same columns have exchanged their names.
             let is_twin = now.member.is_none() && column_names(now).eq(column_names(&plan.source));
             if is_twin || may_be_renamed(plan, presence, now, is_new) {
-                let way = match presence {
-                    Presence::Gone => format!("if {old} was dropped, exclude it"),
-                    _ => format!("if it is another table, add --accept {}", naming::shell_word(&confirmation(name))),
-                };
-                let what = format!(
-                    "table {name} may be {old} under another name, and would be copied without its rule; {way}"
-                );
-                return Err(refusal(name, what));
+                return Err(renamed_refusal(name, &old, presence));
             }
         }
     }
     Ok(())
+}
+
+fn renamed_refusal(name: &str, old: &str, presence: Presence) -> Error {
+    let accept = naming::shell_word(&confirmation(name));
+    let way = match presence {
+        Presence::Gone => format!("if {old} was dropped, exclude it"),
+        _ => format!("if it is another table, add --accept {accept}"),
+    };
+    let what = format!(
+        "table {name} may be {old} under another name, and would be copied without its rule; {way}"
+    );
+    refusal(name, what)
 }
 
 /// Returns the acceptance by which the user states that `table` holds no hidden data.
