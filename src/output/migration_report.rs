@@ -300,10 +300,12 @@ fn verification_summary(status: &JobStatus, verify: VerifyMode) -> String {
         .iter()
         .any(|table| table.proof == VerificationBasis::AsCopied);
     let (manner, basis) = match (is_as_copied, status.source_proof) {
-        (true, CopyConsistency::Snapshot) => (
-            " as copied, but possibly inconsistent",
-            "matches the row that was copied, which may not be that of the snapshot (see the notes)",
-        ),
+        (true, CopyConsistency::Snapshot) => {
+            return format!(
+                "consistency NOT verified{suffix}: every row matches the row that was copied, which \
+                 may not be that of the snapshot (see the notes)"
+            );
+        }
         (true, _) => (
             " as copied",
             "was read back and matches the row that was copied from the source",

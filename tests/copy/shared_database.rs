@@ -185,8 +185,17 @@ async fn table_with_only_column_privileges_can_be_excluded() {
     let from = as_user("tenant", &source);
     let refused = lab.clone(&from, &target, &["--no-replay"]).run().await;
     assert!(refused.stderr.contains("-x theirs"), "{refused}");
-    lab.copy(&from, &target, &["--no-replay", "-x", "theirs"])
-        .await;
+    lab.copy(
+        &from,
+        &target,
+        &[
+            "--no-replay",
+            "-x",
+            "theirs",
+            "--accept=unknown-effect:of the source",
+        ],
+    )
+    .await;
     assert_eq!(
         target.query_bool("SELECT count(*) = 1 FROM mine").await,
         Ok(true)

@@ -26,12 +26,20 @@ async fn run(args: &[&str]) -> CommandOutput {
     command.args(&["-o", "json"]).run().await
 }
 
-/// Runs a command that must succeed, but only once the hidden objects are accepted. Returns its ST2019
-/// notes.
-async fn visibility_notes(args: &[&str]) -> String {
+/// Runs a command that is refused until the hidden objects are accepted, and returns its ST2019 notes.
+async fn accepted_visibility_notes(args: &[&str]) -> String {
     let refused = run(args).await;
-    assert!(refused.code == 8 && refused.to_string().contains("unknown-effect:"), "{refused}");
-    let finished = run(&[args, &["--accept", "unknown-effect:of the source"]].concat()).await;
+    let flag = "unknown-effect:of the source";
+    assert!(
+        refused.code == 8 && refused.to_string().contains(flag),
+        "{refused}"
+    );
+    visibility_notes(&[args, &["--accept", flag]].concat()).await
+}
+
+/// Runs a command that must succeed and returns its ST2019 notes.
+async fn visibility_notes(args: &[&str]) -> String {
+    let finished = run(args).await;
     finished.expect_ok();
     let notes = finished.json()["notes"].clone();
     let notes = notes
@@ -90,9 +98,9 @@ async fn select_only_account(port: u16) {
     let (source, target, dir) = (url("reader", "shop"), url("root", "copy"), TestDir::new());
     let archive = format!("file://{}", dir.file("archive"));
     let reports = [
-        visibility_notes(&["clone", &source, &target]).await,
-        visibility_notes(&["verify", &source, &target]).await,
-        visibility_notes(&["backup", "create", &source, &archive]).await,
+        accepted_visibility_notes(&["clone", &source, &target]).await,
+        accepted_visibility_notes(&["verify", &source, &target]).await,
+        accepted_visibility_notes(&["backup", "create", &source, &archive]).await,
     ];
     let mut definitions: Vec<(String, String)> = Vec::new();
     for show in ["SHOW CREATE TABLE shop.part", "SHOW CREATE TABLE copy.part"] {
@@ -347,9 +355,10 @@ async fn a_mysql_target_that_may_be_the_primary_of_the_source_is_not_recreated()
         &to,
         "--target-mode",
         "recreate",
+        "--accept=unknown-effect:of the source",
         "--overwrite-active-target",
     ];
-    let refused = run(&args[..5]).await;
+    let refused = run(&args[..6]).await;
     assert_eq!(refused.json()["error"]["code"], "ST2019", "{refused}");
     run(&args).await.expect_ok();
 }

@@ -342,6 +342,8 @@ fn examples_of_the_extra_features_pass() {
         "mysql9 mysql9 restore json-documents",
         "sqlite mariadb follow truncate json-documents cutover",
         "postgres postgres restore restore-beside",
+        "postgres postgres follow mask-rule masked-key verify reload",
+        "mariadb sqlite copy mask-rule masked-key",
         "postgres postgres restore superuser definer-function",
         "mariadb mariadb copy superuser scheduled-event",
     ];

@@ -80,6 +80,8 @@ pub enum Setup {
     RowFilter,
     RenameRule,
     MaskRule,
+    /// A further mask must reach other tables along foreign keys and inheritance.
+    MaskedKey,
     /// A cast applies to one further table.
     CastRule,
     /// One further table needs a time zone, `citext` and the other conversions between engines.

@@ -2,12 +2,12 @@
 
 use std::os::unix::fs::PermissionsExt;
 
+use mysql_async::prelude::Queryable;
 use test_support::data::dataset::sqlite_exec;
 use test_support::processes::sterna_command::{Sterna, TestDir, clone, short_wait};
+use test_support::servers::mariadb::MariadbServer;
 use test_support::servers::postgres::PgServer;
 use test_support::test_env::{Kind, TestEnv, connect_mysql};
-use test_support::servers::mariadb::MariadbServer;
-use mysql_async::prelude::Queryable;
 use test_support::wait::until;
 
 use super::grants::MANAGED_ADMIN;
@@ -333,15 +333,26 @@ async fn objects_that_run_as_their_owner_keep_it_or_are_refused() {
     assert_eq!(server.sql("copy", "SELECT author FROM listed"), "api");
 
     other.sql("postgres", "CREATE DATABASE copy");
-    let refused = clone(&TestDir::new(), &source, &other.url("copy")).run().await;
-    for word in ["ST2011", "omitted-protection:notes()", "omitted-protection:listed"] {
+    let refused = clone(&TestDir::new(), &source, &other.url("copy"))
+        .run()
+        .await;
+    for word in [
+        "ST2011",
+        "omitted-protection:notes()",
+        "omitted-protection:listed",
+    ] {
         assert!(refused.stderr.contains(word), "{refused}");
     }
     assert_eq!(other.sql("copy", "SELECT to_regclass('note')"), "");
 
     server.sql("shop", "REVOKE CONNECT ON DATABASE shop FROM PUBLIC");
-    let refused = clone(&TestDir::new(), &source, &server.url("closed")).run().await;
-    assert!(refused.stderr.contains("omitted-protection:CONNECT"), "{refused}");
+    let refused = clone(&TestDir::new(), &source, &server.url("closed"))
+        .run()
+        .await;
+    assert!(
+        refused.stderr.contains("omitted-protection:CONNECT"),
+        "{refused}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -350,12 +361,19 @@ async fn existing_tables_have_row_security_before_their_first_row() {
     server.sql("postgres", "CREATE DATABASE shop");
     server.sql("postgres", "CREATE DATABASE copy");
     server.sql("shop", GUARDED);
-    let existing = "CREATE TABLE note (id int PRIMARY KEY, author name); GRANT SELECT ON note TO ann";
+    let existing =
+        "CREATE TABLE note (id int PRIMARY KEY, author name); GRANT SELECT ON note TO ann";
     server.sql("copy", existing);
     let (source, target) = (server.url("shop"), server.url("copy"));
     let append = ["--target-mode", "append"];
-    let refused = clone(&TestDir::new(), &source, &target).args(&append).run().await;
-    assert!(refused.stderr.contains("omitted-protection:note "), "{refused}");
+    let refused = clone(&TestDir::new(), &source, &target)
+        .args(&append)
+        .run()
+        .await;
+    assert!(
+        refused.stderr.contains("omitted-protection:note "),
+        "{refused}"
+    );
 
     let truncate = ["--target-mode", "truncate", "--follow"];
     let mut job = clone(&dir, &source, &target).args(&truncate).spawn();
@@ -379,10 +397,20 @@ async fn restore_gives_existing_roles_no_access_to_other_databases() {
         let command = Sterna::new(dir.path(), words).env("XDG_STATE_HOME", &dir.file("xdg"));
         command.superuser("only a superuser could restore BYPASSRLS")
     };
-    sterna(&["backup", "create", &server.url("shop"), &archive]).ok().await;
-    server.sql("postgres", "REVOKE payroll FROM eve; ALTER ROLE eve NOBYPASSRLS; DROP ROLE gone");
-    let restored = sterna(&["restore", &archive, &server.url("scratch"), "--grants"]).ok().await;
-    assert!(restored.to_string().contains("GRANT payroll TO eve"), "{restored}");
+    sterna(&["backup", "create", &server.url("shop"), &archive])
+        .ok()
+        .await;
+    server.sql(
+        "postgres",
+        "REVOKE payroll FROM eve; ALTER ROLE eve NOBYPASSRLS; DROP ROLE gone",
+    );
+    let restored = sterna(&["restore", &archive, &server.url("scratch"), "--grants"])
+        .ok()
+        .await;
+    assert!(
+        restored.to_string().contains("GRANT payroll TO eve"),
+        "{restored}"
+    );
     let readers = "SELECT string_agg(rolname, ' ') FROM pg_roles WHERE rolname IN ('payroll', 'eve', 'gone') \
                    AND (rolbypassrls OR has_table_privilege(oid, 'salary', 'SELECT'))";
     for database in ["shop", "scratch"] {
@@ -404,11 +432,18 @@ async fn mariadb_copy_gives_no_trigger_or_account_more_than_its_tables() {
     }
     for (options, expected) in [
         (&[][..], "omitted-protection:stamp"),
-        (&["--grants", "-t", "country"], "omitted-protection:`app`@`%`"),
+        (
+            &["--grants", "-t", "country"],
+            "omitted-protection:`app`@`%`",
+        ),
     ] {
         let dir = TestDir::new();
         let copy = clone(&dir, &url(server.port, "shop"), &url(other.port, "shop"));
-        let refused = copy.superuser("the trigger would run as root").args(options).run().await;
+        let refused = copy
+            .superuser("the trigger would run as root")
+            .args(options)
+            .run()
+            .await;
         assert!(refused.stderr.contains(expected), "{refused}");
     }
 }

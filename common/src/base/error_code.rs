@@ -201,9 +201,9 @@ codes! {
     ArchiveKey = "ST5004", 4, "the archive's encryption key is missing or incorrect",
         "nothing was changed; the backup is unaffected",
         "add ?age=FILE to the archive URL, where FILE is the key file written by `age-keygen`";
-    AmbiguousBackup = "ST5005", 8, "the latest backup is partial, and no recent backup has all requested tables",
+    AmbiguousBackup = "ST5005", 8, "the backup to restore is ambiguous",
         "nothing was changed",
-        "choose a backup (`sterna backup list ARCHIVE`, then `restore --backup NAME`), or select tables with -t and -x";
+        "choose a backup (`sterna backup list ARCHIVE`, then `restore --backup NAME`); if backups are partial, you can also select tables with -t and -x";
     Differences = "ST6001", 10, "verification found differences between source and target",
         "some target rows do not match the source; the source is unchanged",
         "list the differing rows with `sterna verify` and report a bug if no other session or trigger wrote them; save any target rows that you need" then Recreate;

@@ -3,8 +3,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::schema::inventory::Item;
 use crate::base::error_code::Code;
+use crate::schema::inventory::Item;
 
 /// The outcome of a check, ordered from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -101,7 +101,10 @@ impl AccessRule {
 
     /// Returns the role that a membership grants.
     pub fn granted_role(&self) -> Option<&str> {
-        let rest = self.grant.strip_prefix("GRANT ").filter(|_| self.kind == AccessKind::Membership)?;
+        let rest = self
+            .grant
+            .strip_prefix("GRANT ")
+            .filter(|_| self.kind == AccessKind::Membership)?;
         Some(rest.split_once(&format!(" TO {}", self.account))?.0)
     }
 

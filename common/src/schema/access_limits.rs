@@ -90,7 +90,10 @@ impl AccessLimits {
         let mut limits = AccessLimits::default();
         for rule in rules {
             // A membership with options may pass on no privileges.
-            if let Some(role) = rule.granted_role().filter(|_| rule.grant.ends_with(&rule.account)) {
+            if let Some(role) = rule
+                .granted_role()
+                .filter(|_| rule.grant.ends_with(&rule.account))
+            {
                 let members = limits.members.entry(role.to_owned()).or_default();
                 members.push(rule.account.clone());
             }
@@ -198,14 +201,24 @@ pub(super) fn views_behind_row_security(objects: &[SchemaObject], verb: &str) ->
         })
     };
     let mut views = BTreeSet::new();
-    let mut unvisited = Vec::from_iter(objects.iter().filter(|object| sets_row_security(object, verb)));
+    let mut unvisited = Vec::from_iter(
+        objects
+            .iter()
+            .filter(|object| sets_row_security(object, verb)),
+    );
     while let Some(read) = unvisited.pop() {
         let name = read.name.rsplit('.').next().unwrap_or_default();
         let reads = |sql: &String| {
             sql.contains(name) && Syntax::STANDARD.tokens(sql).any(|token| token.text == name)
         };
-        for view in objects.iter().filter(|object| object.kind.ends_with("view")) {
-            if view.statements.iter().any(reads) && !is_invoker(view) && views.insert(view.name.clone()) {
+        for view in objects
+            .iter()
+            .filter(|object| object.kind.ends_with("view"))
+        {
+            if view.statements.iter().any(reads)
+                && !is_invoker(view)
+                && views.insert(view.name.clone())
+            {
                 unvisited.push(view);
             }
         }
@@ -291,7 +304,6 @@ pub fn is_security_definer(object: &SchemaObject) -> bool {
     is_routine(object)
         && attributes.any(|line| line.starts_with(' ') && line.contains(" SECURITY DEFINER"))
 }
-
 
 pub(super) fn source_grant(rule: &AccessRule) -> Option<SourceGrant> {
     let list = match rule.kind {

@@ -29,10 +29,13 @@ pub struct InspectionFindings {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub inherited_rules: Vec<InheritedRule>,
     /// See [`crate::plan::strategy::PlanStrategy::kept_owners`].
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub kept_owners: BTreeSet<String>,
     /// See [`crate::plan::strategy::PlanStrategy::existing_accounts`].
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub existing_accounts: BTreeSet<String>,
     /// Warnings about harm to data or applications, for users who never run `sterna check`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub hazards: Vec<String>,
 }
 

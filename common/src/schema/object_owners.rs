@@ -31,14 +31,18 @@ pub fn owner_dependent_objects<'a>(
     let owners = || rules.iter().filter(|rule| rule.kind == AccessKind::Owner);
     let table_owners = owners().filter(|rule| rule.table.is_some());
     let table_owners = BTreeSet::from_iter(table_owners.map(|rule| &rule.account));
-    let [secured, forced] = ["ENABLE", "FORCE"].map(|verb| views_behind_row_security(objects, verb));
+    let [secured, forced] =
+        ["ENABLE", "FORCE"].map(|verb| views_behind_row_security(objects, verb));
     let mut found = Vec::new();
     for object in objects {
         let is_view = object.kind.ends_with("view") && secured.contains(&object.name);
         if !is_view && !is_security_definer(object) {
             continue;
         }
-        let (keyword, name) = (if is_view { "TABLE " } else { "ROUTINE " }, bare_name(&object.name));
+        let (keyword, name) = (
+            if is_view { "TABLE " } else { "ROUTINE " },
+            bare_name(&object.name),
+        );
         let is_bypassed = target.is_privileged && (!is_view || forced.contains(&object.name));
         let gains = owners().filter(|rule| {
             rule.object.starts_with(keyword)
@@ -55,13 +59,19 @@ pub fn owner_dependent_objects<'a>(
 /// Returns the rules with which `owners` keep their objects, and these work as on the source.
 pub fn rules_of_owners(rules: &[AccessRule], owners: &BTreeSet<String>) -> Vec<AccessRule> {
     let is_kept = |rule: &AccessRule| {
-        owners.contains(&rule.account) && !rule.database_wide && !rule.object.starts_with("DATABASE ")
+        owners.contains(&rule.account)
+            && !rule.database_wide
+            && !rule.object.starts_with("DATABASE ")
     };
-    let owned = rules.iter().filter(|rule| rule.kind == AccessKind::Owner && is_kept(rule));
+    let owned = rules
+        .iter()
+        .filter(|rule| rule.kind == AccessKind::Owner && is_kept(rule));
     let owned = BTreeSet::from_iter(owned.map(|rule| &rule.object));
     let kept = rules.iter().filter(|rule| match rule.kind {
         AccessKind::Owner => is_kept(rule),
-        AccessKind::Privilege => is_kept(rule) || (rule.account == PUBLIC && owned.contains(&rule.object)),
+        AccessKind::Privilege => {
+            is_kept(rule) || (rule.account == PUBLIC && owned.contains(&rule.object))
+        }
         _ => false,
     });
     kept.cloned().collect()
@@ -78,7 +88,9 @@ mod tests {
             kind: "function".to_owned(),
             name: "total()".to_owned(),
             stage: ObjectStage::AfterData,
-            statements: vec!["CREATE FUNCTION total()\n LANGUAGE sql\n SECURITY DEFINER\n".to_owned()],
+            statements: vec![
+                "CREATE FUNCTION total()\n LANGUAGE sql\n SECURITY DEFINER\n".to_owned(),
+            ],
             undo: Vec::new(),
             optional: false,
             needs: Vec::new(),
@@ -90,13 +102,25 @@ mod tests {
             ("sterna", "other", true, false),
             ("postgres", "app", true, false),
         ] {
-            let owner = |role, object| AccessRule::new(AccessKind::Owner, role, object, String::new());
-            let mut rules = [owner(definer, "ROUTINE public.total()"), owner(table_owner, "TABLE public.t")];
+            let owner =
+                |role, object| AccessRule::new(AccessKind::Owner, role, object, String::new());
+            let mut rules = [
+                owner(definer, "ROUTINE public.total()"),
+                owner(table_owner, "TABLE public.t"),
+            ];
             rules[0].optional = definer == "postgres";
             rules[1].table = Some("t".to_owned());
-            let target = TargetAccounts { own: "sterna".to_owned(), is_privileged, ..TargetAccounts::default() };
+            let target = TargetAccounts {
+                own: "sterna".to_owned(),
+                is_privileged,
+                ..TargetAccounts::default()
+            };
             let found = owner_dependent_objects(std::slice::from_ref(&function), &rules, &target);
-            assert_eq!(!found.is_empty(), expected, "{definer} {table_owner} {is_privileged}");
+            assert_eq!(
+                !found.is_empty(),
+                expected,
+                "{definer} {table_owner} {is_privileged}"
+            );
         }
     }
 }

@@ -142,6 +142,8 @@ impl PlanningInput {
         if !self.spec.purpose.is_migration() {
             let spec = self.followed.as_ref().map(|it| {
                 it.restore_inferred_types(&mut catalog);
+                // The followed plan says what each table has inherited.
+                catalog.findings.inherited_rules.clear();
                 let mut spec = it.with_current_names(&self.spec);
                 it.omit_unlike_columns(&mut spec);
                 plan::with_applicable_rules(&spec, &catalog)

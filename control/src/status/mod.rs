@@ -501,11 +501,7 @@ pub fn job_status(state: &State, id: JobId, job: &Job, view: Option<&ClusterView
         stalled: view.and_then(|view| stall(state, id, job, view)),
         objects: job.ported_objects().map(PortedObject::status).collect(),
         notes: verification_method_and_notes::job_notes(state, job),
-        hazards: job
-            .plan
-            .iter()
-            .flat_map(|plan| plan.strategy.hazards.clone())
-            .collect(),
+        hazards: verification_method_and_notes::hazards(job),
         authority: follow.as_ref().and(job.known_active_side()),
         cutover: cutover_status(state, id, job, view).map(Box::new),
         follow,

@@ -114,6 +114,11 @@ fn tables_deferred_by_shard(state: &State, job: &Job) -> Option<Vec<String>> {
     ))
 }
 
+pub(super) fn hazards(job: &Job) -> Vec<String> {
+    let planned = job.plan.as_ref().map(|plan| plan.strategy.hazards.clone());
+    planned.unwrap_or_default()
+}
+
 /// Returns the plan's notes, followed by the notes that arose while the job ran.
 pub(super) fn job_notes(state: &State, job: &Job) -> Vec<String> {
     let planned = job.plan.as_ref().map(|plan| plan.notes.clone());

@@ -383,7 +383,6 @@ impl BackupRun<'_> {
         );
         spec.target.url = backup_url(&spec.target.url, &format!("{name}/{COPIES_FOLDER}"));
         spec.include = tables.iter().map(|table| exact_pattern(table)).collect();
-        spec.rules.retain(|rule| tables.contains(&rule.table));
         let find_copy = async || {
             let archive = StoreFolder::open(&self.spec.target, &self.secrets)
                 .map_err(|error| error.failure)?;

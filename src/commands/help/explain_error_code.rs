@@ -1,9 +1,9 @@
 //! `sterna explain`: describes an error code or a data loss code, or lists all codes.
 
-use common::plan::loss_acceptance::Accepted;
 use common::base::did_you_mean::closest_match;
 use common::base::error_code::{Code, Failure};
 use common::plan::data_loss::Loss;
+use common::plan::loss_acceptance::Accepted;
 use serde_json::json;
 
 use super::error_pages::render_error_page;

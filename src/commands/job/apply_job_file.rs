@@ -80,7 +80,7 @@ pub async fn run(
 }
 
 /// Returns whether the file describes an existing job or group that inherited no connection settings. Such a job
-/// keeps its URLs whoever applies the file, because the workers' policy may allow no others.
+/// keeps its URLs in every environment, because the workers' policy may allow no others.
 async fn runs_as_written(
     client: &ClusterClient,
     (spec, group): &JobDefinition,

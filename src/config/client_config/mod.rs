@@ -183,12 +183,8 @@ impl ClientDefaults {
                 .extend(kind.map(|kind| (SESSION_ATTRS_OPTION, kind)));
         }
         // TLS settings apply to every server, except over a Unix socket.
-        if !typed.has_option("host")
-            && !known
-                .host
-                .as_ref()
-                .is_some_and(|host| host.starts_with('/'))
-        {
+        let is_socket = known.host.iter().any(|host| host.starts_with('/'));
+        if !typed.has_option("host") && !is_socket {
             if !typed.has_option("sslmode") {
                 unsupported_security::check_postgres(
                     &find,

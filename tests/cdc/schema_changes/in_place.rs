@@ -391,7 +391,10 @@ async fn a_resync_asks_whether_two_tables_have_exchanged_names() {
         CREATE TABLE twin (id int PRIMARY KEY, mail text)";
     let deployment = Deployment::start([Kind::Sqlite; 2], [schema, ""], &["--set", RULE]).await;
     let stopped = deployment.refusal(&["--resync"]).await;
-    assert!(stopped.contains("--accept omitted-protection:twin"), "{stopped}");
+    assert!(
+        stopped.contains("--accept omitted-protection:twin"),
+        "{stopped}"
+    );
     let confirmed = ["--accept=omitted-protection:twin", "--resync", "--complete"];
     deployment.job().args(&confirmed).ok().await;
 }

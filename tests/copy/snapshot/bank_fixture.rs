@@ -112,7 +112,11 @@ impl Bank {
             ]);
         match self.db.kind {
             Kind::Sqlite => command,
-            _ => command.env("STERNA_SOURCE_PASSWORD", PASSWORD),
+            Kind::Postgres => command.env("STERNA_SOURCE_PASSWORD", PASSWORD),
+            // With only SELECT, the account sees no triggers, events or routines.
+            Kind::Mariadb | Kind::Mysql9 => command
+                .env("STERNA_SOURCE_PASSWORD", PASSWORD)
+                .args(&["--accept", "unknown-effect:of the source"]),
         }
     }
 

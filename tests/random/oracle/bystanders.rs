@@ -133,6 +133,21 @@ const FUNCTION_OWNER: [&str; 4] = [
     "DROP OWNED BY dba_api",
 ];
 
+const SCORE_COLUMN: [&str; 4] = [
+    "ALTER TABLE customer ADD dba_score INT",
+    "SELECT 1 + COUNT(*) FROM customer WHERE dba_score < 0",
+    "",
+    "ALTER TABLE customer DROP COLUMN dba_score",
+];
+
+const PAUSED_EVENT: [&str; 4] = [
+    "",
+    "SELECT 1 - COUNT(*) FROM information_schema.events \
+             WHERE event_schema = DATABASE() AND status = 'ENABLED'",
+    "",
+    "DROP EVENT IF EXISTS dba_tick",
+];
+
 fn on_source(story: &Story, setup: Setup) -> Option<Scripts> {
     Some(match setup {
         Setup::RowFilter => other_tenant(2),
@@ -178,19 +193,8 @@ fn on_target(story: &Story, setup: Setup) -> Option<Scripts> {
         Setup::TargetPublication => PUBLICATION,
         Setup::DefaultPrivileges => ANONYMOUS_ROLE,
         Setup::DefinerFunction => FUNCTION_OWNER,
-        Setup::ScheduledEvent => [
-            "",
-            "SELECT 1 - COUNT(*) FROM information_schema.events \
-             WHERE event_schema = DATABASE() AND status = 'ENABLED'",
-            "",
-            "DROP EVENT IF EXISTS dba_tick",
-        ],
-        Setup::TargetColumn => [
-            "ALTER TABLE customer ADD dba_score INT",
-            "SELECT 1 + COUNT(*) FROM customer WHERE dba_score < 0",
-            "",
-            "ALTER TABLE customer DROP COLUMN dba_score",
-        ],
+        Setup::ScheduledEvent => PAUSED_EVENT,
+        Setup::TargetColumn => SCORE_COLUMN,
         Setup::TargetIndex => [
             "CREATE INDEX dba_index ON customer (balance)",
             per_engine(

@@ -6,6 +6,7 @@ pub mod application_model;
 pub mod behavior;
 pub mod bystanders;
 pub mod dumps;
+pub mod masks;
 pub mod optional_tables;
 pub mod report_notes;
 pub mod tenants;

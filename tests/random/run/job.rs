@@ -11,6 +11,7 @@ use test_support::test_env::{Database, Kind};
 use test_support::wait::pause;
 
 use super::remedy_parser::{RemedyAction, parse_remedies};
+use crate::oracle::masks;
 use crate::oracle::{Checked, Oracle, behavior, query};
 use crate::story::{Mode, Setup, Story};
 
@@ -163,6 +164,13 @@ impl<'a> Job<'a> {
                 .filter(|rule| story.has(rule.0))
                 .map(|rule| rule.1),
         );
+        if story.has(Setup::MaskedKey) {
+            file += &format!(
+                "[[table]]\nname = '{}subscriber'\n{}",
+                story.table_prefix(),
+                masks::RULE
+            );
+        }
         std::fs::write(self.dir.join("job.toml"), file).expect("writable");
         self.endpoints = ["-f", "job.toml"].map(String::from);
         self
@@ -184,7 +192,9 @@ impl<'a> Job<'a> {
         let args: Vec<&str> = args.iter().map(AsRef::as_ref).collect();
         super::log(&self.dir, &format!("  sterna {}", args.join(" ")));
         let state = self.dir.join("state").display().to_string();
-        Sterna::new(&self.dir, &args).env("XDG_STATE_HOME", &state)
+        Sterna::new(&self.dir, &args)
+            .env("XDG_STATE_HOME", &state)
+            .env("MASK_SALT", "pepper")
     }
 
     pub fn start(&mut self) {
@@ -457,10 +467,10 @@ impl<'a> Job<'a> {
 
     /// Returns the columns (`table.column`) for which a remedy has accepted data loss.
     pub fn accepted_columns(&self) -> Vec<String> {
-        let losses = self
-            .options
-            .iter()
-            .filter(|option| option.starts_with("--accept=") && !option.starts_with("--accept=omitted-"));
+        let options = self.options.iter();
+        let losses = options
+            .filter_map(|option| option.strip_prefix("--accept="))
+            .filter(|loss| !loss.starts_with("omitted-") && !loss.starts_with("changed-results:"));
         losses
             .filter_map(|loss| loss.split_once(':'))
             .map(|(_, column)| column.replacen(self.story.table_prefix(), "", 1))

@@ -24,6 +24,7 @@ use self::script_executor::ScriptExecutor;
 use crate::oracle::application::Application;
 use crate::oracle::application_model::{self, Shop};
 use crate::oracle::bystanders::{self, Bystander};
+use crate::oracle::masks;
 use crate::oracle::{Checked, behavior};
 use crate::site::{Side, Site};
 use crate::story::{Event, Mode, Setup, Stage, Step, Story, label};
@@ -164,6 +165,9 @@ async fn create_tables(story: &Story, source: &Database, target: &Database) -> S
         target.exec(&sql).await;
     }
     Box::pin(behavior::create(story, source, target)).await;
+    if story.has(Setup::MaskedKey) {
+        Box::pin(masks::create(source)).await;
+    }
     shop
 }
 
@@ -329,6 +333,9 @@ impl Run<'_> {
             }
             if self.story.has(Setup::Conversions) {
                 behavior::write(self.sites.database(self.active), self.bystander_writes).await;
+            }
+            if self.story.has(Setup::MaskedKey) {
+                masks::write(self.sites.database(self.active), self.bystander_writes).await;
             }
             if self.story.has(Setup::DecimalCascade) {
                 let write = application_model::offer_write(self.bystander_writes);

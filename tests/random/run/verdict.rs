@@ -9,7 +9,7 @@ use super::job::Job;
 use crate::oracle::application::last_transaction;
 use crate::oracle::dumps::{Dump, DumpDifferences};
 use crate::oracle::report_notes::{mentions_object, unmigrated_object_names};
-use crate::oracle::{Checked, Oracle, application_model, behavior, optional_tables, query};
+use crate::oracle::{Checked, Oracle, application_model, behavior, masks, optional_tables, query};
 use crate::site::Side;
 use crate::story::{Deployment, Event, Mode, Setup, Story};
 
@@ -56,6 +56,7 @@ impl Comparison {
             &application_model::TABLES[..],
             &optional_tables::TABLES[..],
             &["coupon", "dba_region", "price", "offer", "booking"],
+            &["subscriber", "former_subscriber", "mailbox", "bounce"],
         ]
         .concat();
         self.found
@@ -157,6 +158,9 @@ impl Run<'_> {
                 may_be_behind,
             ))
             .await?;
+        }
+        if story.has(Setup::MaskedKey) {
+            Box::pin(masks::check(self.sites.databases())).await?;
         }
         if story.has(Setup::OwnObjects) {
             let target = self.sites.database(Side::Target);

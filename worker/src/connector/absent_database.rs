@@ -2,7 +2,6 @@
 //! assessments change nothing. The database appears empty, and its server answers everything else.
 
 use async_trait::async_trait;
-use common::schema::object_owners::TargetAccounts;
 use common::base::error_code::Code;
 use common::base::id::JobUid;
 use common::cdc::Checkpoint;
@@ -11,6 +10,7 @@ use common::plan::{Plan, TablePlan};
 use common::protocol::lease::TxnId;
 use common::protocol::server_capacity::ServerCapacity;
 use common::schema::access_control::AccessKind;
+use common::schema::object_owners::TargetAccounts;
 use common::schema::{InspectedTable, SchemaObject, TableRef, TableSchema, WriteCounters};
 use common::spec::job::JobSpec;
 use connector_base::api::access_control::{AccessGap, AccessMode, AccessRequest};

@@ -1,11 +1,11 @@
 //! Migrates accounts, owners and privileges, and reports in advance what cannot be migrated. Copies,
 //! cutovers and restores share this code.
 
-use common::schema::object_owners::rules_of_owners;
 use common::base::error_code::{Code, ErrorClass};
 use common::plan::Plan;
 use common::plan::preflight_result::{Check, CheckScope};
 use common::schema::access_control::{AccessKind, AccessRule, PUBLIC, rules_for_job};
+use common::schema::object_owners::rules_of_owners;
 use common::schema::{Engine, SchemaObject};
 use common::spec::group::GroupMember;
 use common::spec::job::{FollowMode, JobSpec};
@@ -122,8 +122,17 @@ impl AccessMigration<'_> {
 
     /// Returns those of `rules` that do not hold on the target.
     pub(super) async fn missing(&self, mut rules: Vec<AccessRule>) -> Result<Vec<AccessRule>> {
-        let required = rules.iter().cloned().map(|rule| AccessRule { optional: false, ..rule });
-        let gaps = self.sync(required.collect(), AccessMode::Compare, LeaseCheck::always()).await?;
+        let required = rules.iter().cloned().map(|rule| AccessRule {
+            optional: false,
+            ..rule
+        });
+        let gaps = self
+            .sync(
+                required.collect(),
+                AccessMode::Compare,
+                LeaseCheck::always(),
+            )
+            .await?;
         rules.retain(|rule| gaps.iter().any(|gap| gap.what == rule.describe()));
         Ok(rules)
     }

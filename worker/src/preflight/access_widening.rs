@@ -4,15 +4,15 @@
 use std::collections::BTreeSet;
 
 use common::base::error_code::ErrorClass;
-use common::schema::access_changes::bare_name;
-use common::schema::table_index::TableIndex;
 use common::plan::Plan;
 use common::plan::preflight_result::{Check, CheckScope};
 use common::schema::SchemaObject;
+use common::schema::access_changes::bare_name;
 use common::schema::access_control::{AccessKind, AccessRule, PUBLIC};
 use common::schema::access_limits::{AccessLimits, Securable, is_security_definer};
 use common::schema::inventory::{Consequence, Item, Reason};
 use common::schema::object_owners::owner_dependent_objects;
+use common::schema::table_index::TableIndex;
 use common::spec::job::JobSpec;
 use connector_base::{Connector, Result, Role};
 
@@ -76,11 +76,15 @@ async fn find(access: &AccessMigration<'_>, plan: &Plan) -> Result<Findings> {
         spare_existing_accounts(access, &rules, &mut found).await?;
     }
     if spec.grants && !spec.include.is_empty() {
-        found.items.extend(database_grants(access, plan, &rules).await?);
+        found
+            .items
+            .extend(database_grants(access, plan, &rules).await?);
     }
     if !spec.grants && enforces_limits(access.target) {
         keep_owners(access, plan, &rules, &mut found).await?;
-        found.items.extend(opened_routines(access, plan, rules).await?);
+        found
+            .items
+            .extend(opened_routines(access, plan, rules).await?);
     }
     if spec.shares_tables() && enforces_limits(access.target) && !spec.target.is_assumed_empty() {
         found.items.extend(unprotected_tables(access, plan).await?);
@@ -126,7 +130,10 @@ async fn opened_routines(
         let limits = AccessLimits::from_named_rules(rules);
         limits.allows(PUBLIC, &Securable::named(object), privilege, false)
     };
-    let definers = plan.objects.iter().filter(|object| is_security_definer(object));
+    let definers = plan
+        .objects
+        .iter()
+        .filter(|object| is_security_definer(object));
     let definers = BTreeSet::from_iter(definers.map(|object| bare_name(&object.name)));
     let has_public_definer = rules.iter().any(|rule| {
         rule.account == PUBLIC
@@ -138,7 +145,9 @@ async fn opened_routines(
     }
     // The job's own rules omit the database if it selects tables.
     let rules = access.source.access_rules(access.spec).await?;
-    let database = rules.iter().find(|rule| rule.object.starts_with("DATABASE "));
+    let database = rules
+        .iter()
+        .find(|rule| rule.object.starts_with("DATABASE "));
     let Some(database) = database.filter(|rule| !is_public(&rules, &rule.object, "CONNECT")) else {
         return Ok(None);
     };
@@ -155,7 +164,8 @@ async fn opened_routines(
 /// would stop their other users.
 async fn unprotected_tables(access: &AccessMigration<'_>, plan: &Plan) -> Result<Vec<Item>> {
     let spec = access.spec;
-    let limits = |objects: &[SchemaObject]| AccessLimits::default().with_row_security(objects, spec);
+    let limits =
+        |objects: &[SchemaObject]| AccessLimits::default().with_row_security(objects, spec);
     let wanted = limits(&access.source.inspect(Role::Source, spec).await?.objects);
     let target = access.target.inspect(Role::Source, spec).await?;
     let (secured, existing) = (limits(&target.objects), TableIndex::new(&target.tables));
@@ -184,7 +194,10 @@ async fn spare_existing_accounts(
         rules.any(|rule| rule.granted_role().unwrap_or(&rule.account) == name)
     });
     for rule in access.missing(widening).await? {
-        let note = format!("a restore does not change existing roles; if this is still wanted, run {}", rule.grant);
+        let note = format!(
+            "a restore does not change existing roles; if this is still wanted, run {}",
+            rule.grant
+        );
         let item = Item::omitted_definition("account change", &rule.grant, Reason::NotRequested);
         found.items.push(item.with_note(note));
     }
@@ -204,8 +217,15 @@ async fn database_grants(
         return Ok(Vec::new());
     }
     let own = BTreeSet::from_iter(plan.tables.iter().map(|table| table.target.full_name()));
-    let existing = access.target.inspect(Role::Target, access.spec).await?.tables;
-    if existing.iter().all(|table| own.contains(&table.full_name())) {
+    let existing = access
+        .target
+        .inspect(Role::Target, access.spec)
+        .await?
+        .tables;
+    if existing
+        .iter()
+        .all(|table| own.contains(&table.full_name()))
+    {
         return Ok(Vec::new());
     }
     let item = |rule: AccessRule| {

@@ -1,9 +1,9 @@
 //! The check `visibility`: tables and objects that may exist although the catalog does not list them.
 
-use common::plan::preflight_result::{Check, CheckScope, visibility_note};
-use common::schema::inventory::{Consequence, HIDDEN_KIND, Item, Reason};
-use common::schema::{Engine, TableSchema};
 use common::base::glob_pattern::is_literal;
+use common::plan::preflight_result::{Check, CheckScope, visibility_note};
+use common::schema::TableSchema;
+use common::schema::inventory::{Consequence, HIDDEN_KIND, Item, Reason};
 use common::spec::job::JobSpec;
 use connector_base::shared::preflight::check_result_builders::{check_not_run, with_fixes};
 use connector_base::{Connector, NotVisible};
@@ -23,13 +23,12 @@ pub(crate) async fn check(
         Err(error) => return Some(check_not_run(NAME, scope, error)),
     };
     let subjects = Vec::from_iter(hidden.iter().map(|item| item.subject.as_str())).join(", ");
+    let is_itemized = spec.purpose.is_migration() && hidden.iter().all(|item| item.is_itemized);
     let mut fixes = hidden.into_iter().map(|item| item.fix);
     let impact = "objects that the account cannot see are neither copied nor compared";
     let check = NotVisible::new(subjects, fixes.next()?).warning(NAME, scope, impact);
     let check = with_fixes(check, fixes);
     let is_named = !spec.include.is_empty() && spec.include.iter().all(|name| is_literal(name));
-    // PostgreSQL lists the tables that it cannot read, so a migration has an item for each.
-    let is_itemized = spec.purpose.is_migration() && spec.source.engine() == Some(Engine::Postgres);
     // An object that only the target hides shows up as a difference.
     let consequence = if is_named || is_itemized || scope == CheckScope::Target {
         Consequence::Behavior
@@ -41,4 +40,3 @@ pub(crate) async fn check(
     let item = visibility_note(&check).map(|note| item.with_note(note));
     Some(check.with_items(item))
 }
-

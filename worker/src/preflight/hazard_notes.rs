@@ -20,7 +20,6 @@ const HAZARDS: &[&str] = &[
     "shard-consistency",
     "shard-foreign-keys",
     "shard-unique-keys",
-    "similar-tables",
     "target-only-children",
     "target-only-columns",
     "versioning-columns",

@@ -4,11 +4,11 @@
 //! `sterna check`, `sterna plan` and the inspect task run them. No check modifies a database.
 
 pub(crate) mod access_control;
+pub(crate) mod access_widening;
 pub mod assessment_input;
 pub(crate) mod catalog_visibility;
 mod cdc_hazards;
 mod change_ownership;
-pub(crate) mod access_widening;
 mod clock_and_disk;
 pub(crate) mod ddl_dry_run;
 pub(crate) mod direction;

@@ -1,11 +1,11 @@
 //! Names the access that will differ between source and target: default privileges that Sterna
 //! withholds, and restrictions that it cannot enforce.
 
-use common::schema::inventory::{Consequence, Item, Reason};
 use common::base::error_code::Code;
 use common::plan::preflight_result::{Check, CheckScope};
 use common::schema::access_control::{AccessKind, PUBLIC};
 use common::schema::access_limits::{AccessLimits, Securable};
+use common::schema::inventory::{Consequence, Item, Reason};
 use common::schema::policies::restricted_table;
 use common::schema::{EndpointFacts, Engine, SchemaObject, TableSchema};
 use common::spec::job::JobSpec;
@@ -145,7 +145,6 @@ async fn check_extensions(
     });
     (!open.is_empty()).then(|| check.with_items(items))
 }
-
 
 /// Names the roles whose default privileges the job withholds, since an application may rely on them.
 pub(crate) async fn check_default_privileges(

@@ -8,7 +8,9 @@ use crate::base::glob_pattern::{Pattern, escape};
 use crate::base::shell_quoting::shell_word;
 use crate::plan::loss_acceptance::{Accepted, LossAcceptance};
 use crate::plan::preflight_result::{Check, CheckScope};
-use crate::schema::inventory::{Consequence, Disposition, HIDDEN_KIND, Inventory, Item, REVIEW_ADVICE, Reason};
+use crate::schema::inventory::{
+    Consequence, Disposition, HIDDEN_KIND, Inventory, Item, REVIEW_ADVICE, Reason,
+};
 use crate::spec::job::JobSpec;
 
 /// Above this number of items with one consequence, a refusal suggests a wildcard.
@@ -37,16 +39,17 @@ impl Item {
         // Refusing a restore brings nothing back, unless the restore itself does the harm.
         let is_past = reason == Reason::NotInBackup
             && !matches!(consequence, Consequence::Protection | Consequence::Results);
-        // The user's selection leaves no table for the constraint to reference.
-        let is_implied = self.lacks_table && consequence == Consequence::Integrity;
         Accepted::for_omission(consequence).is_some()
             && !is_past
-            && !is_implied
-            && !spec.accept.iter().any(|accepted| accepted.covers_item(self))
+            && !self.is_implied
+            && !spec
+                .accept
+                .iter()
+                .any(|accepted| accepted.covers_item(self))
     }
 
     /// Returns the acceptance that names this item.
-    pub(crate) fn acceptance(&self) -> Option<LossAcceptance> {
+    pub fn acceptance(&self) -> Option<LossAcceptance> {
         Some(LossAcceptance {
             loss: Accepted::for_omission(self.consequence()?)?,
             column: match self.name.as_str() {
@@ -137,7 +140,7 @@ mod tests {
             item("view", Reason::NoEquivalent, Behavior),
             item("index", Reason::NoEquivalent, Performance),
             item("lost earlier", Reason::NotInBackup, Integrity),
-            item("orphan key", Reason::MissingDependency, Integrity).lacking_table(true),
+            item("orphan key", Reason::MissingDependency, Integrity).implied_if(true),
         ]);
         let mut spec = JobSpec::new("j", Endpoint::new("sqlite:a"), Endpoint::new("sqlite:b"));
         let open = Vec::from_iter(inventory.unaccepted(&spec).into_values().flatten());

@@ -34,9 +34,12 @@ pub struct Item {
     /// The sentence that reports the item. Several items may share one. Empty if none is needed.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub note: String,
-    /// Whether the item is left out only because it uses a table that the job does not select.
+    /// Whether the item is excluded only because it uses a table that the job does not select.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) lacks_table: bool,
+    /// Whether the user's options leave the item nothing to act on, so that nobody has to decide.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_implied: bool,
 }
 
 /// What a job does with an item.
@@ -125,6 +128,7 @@ impl Consequence {
             SchemaObject::ROW_SECURITY | "security label" => Consequence::Protection,
             "check" | "primary key" | "check constraint" | "constraint" | "foreign key"
             | "primary key of" => Consequence::Integrity,
+            "parent of" => Consequence::Results,
             "index" | "statistics" | "partitioning" | "tablespace" => Consequence::Performance,
             _ if kind.starts_with("comment") => Consequence::Metadata,
             _ => Consequence::Behavior,
@@ -154,6 +158,7 @@ impl Item {
             disposition: Disposition::Migrated,
             note: String::new(),
             lacks_table: false,
+            is_implied: false,
         }
     }
 
@@ -200,8 +205,8 @@ impl Item {
     }
 
     #[must_use]
-    pub fn lacking_table(mut self, lacks_table: bool) -> Item {
-        self.lacks_table = lacks_table;
+    pub fn implied_if(mut self, is_implied: bool) -> Item {
+        self.is_implied = is_implied;
         self
     }
 

@@ -204,6 +204,14 @@ pub(crate) fn archive_problems(spec: &JobSpec) -> Vec<(&'static str, &'static st
              from the URL";
         problems.push(("target.url", why));
     }
+    for (key, end) in [("source.url", &spec.source), ("target.url", &spec.target)] {
+        if end.is_archive()
+            && RecoveryTarget::has_ambiguous_time(archive::archive_location(&end.url))
+        {
+            let why = "to-time must be a time with an offset, such as 2026-12-18T17:00:00Z";
+            problems.push((key, why));
+        }
+    }
     if target && matches!(spec.purpose, JobPurpose::Repair(_)) {
         let why = "a backup cannot be repaired: create a new backup";
         problems.push(("target.url", why));

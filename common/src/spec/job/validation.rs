@@ -207,11 +207,9 @@ impl JobSpec {
                  contain rows from other sources",
             ),
             (
-                self.snapshot.always
-                    && (self.follow != FollowMode::Auto || self.allow_changing_source),
+                self.snapshot.always && self.follow != FollowMode::Auto,
                 "snapshot.always",
-                "--snapshot cannot be combined with a follow mode, --no-replay, --keep-log, --since or \
-                 --allow-changing-source",
+                "--snapshot cannot be combined with a follow mode, --no-replay, --keep-log or --since",
             ),
             (
                 self.grants

@@ -20,7 +20,9 @@ pub(crate) fn adjust_indexes(
     let full_name = table.full_name();
     let dropped = |name: &String| rule.of(name).is_some_and(|change| change.drop);
     if let Some(column) = table.primary_key.iter().find(|name| dropped(name)) {
-        notes.list(omitted("primary key", "", &full_name).with_note(format!(
+        let item = omitted("primary key", "", &full_name)
+            .implied_if(table.primary_key.iter().all(dropped));
+        notes.list(item.with_note(format!(
             "{full_name}: the primary key is omitted because its column {column} is dropped"
         )));
         table.primary_key.clear();
@@ -32,7 +34,8 @@ pub(crate) fn adjust_indexes(
     let all: Vec<String> = table.columns.iter().map(|c| c.name.clone()).collect();
     table.indexes.retain_mut(|index| {
         if let Some(column) = index.columns.iter().find(|column| dropped(&column.name)) {
-            notes.list(omitted_index(index, &full_name).with_note(format!(
+            let is_empty = index.columns.iter().all(|column| dropped(&column.name));
+            notes.list(omitted_index(index, &full_name).implied_if(is_empty).with_note(format!(
                 "{full_name}: index {} is omitted because its column {} is dropped",
                 index.name, column.name
             )));

@@ -1,17 +1,21 @@
 //! The inventory of a job: that of its plan, and the omissions that tasks find later.
 
-use common::plan::loss_acceptance::{Accepted, LossAcceptance};
-use common::spec::job::JobSpec;
 use crate::state::Job;
 use common::base::error_code::Failure;
 use common::cutover::{CutoverOperation, Side};
 use common::plan::Plan;
+use common::plan::loss_acceptance::{Accepted, LossAcceptance};
 use common::protocol::task::{TaskKind, TaskResult};
-use common::schema::inventory::{Inventory, Item, Reason};
+use common::schema::inventory::{Consequence, Disposition, Inventory, Item, Reason};
+use common::spec::job::JobSpec;
 use common::verify::schema_drift_and_failures::drift_note;
 
 /// The key in `Job::late_items` of what the job's final cleanup has found.
 pub(super) const CLEANUP_ITEMS: &str = "cleanup";
+const REJECTED_CONSTRAINT: Disposition = Disposition::Omitted {
+    reason: Reason::Rejected,
+    consequence: Consequence::Integrity,
+};
 
 impl Job {
     /// Returns what the job migrates, excludes and omits. Every report and verdict uses this list.
@@ -89,12 +93,23 @@ impl Job {
         self.plan.iter().any(|plan| plan.strategy.lists_omissions)
     }
 
-    /// Returns the job's options, with the acceptances that the release which planned it implied.
+    /// Returns the job's options, with acceptances for the items that the gate does not ask about.
     fn accepting_spec(&self) -> JobSpec {
         let mut spec = self.spec.clone();
+        // Only the copied rows, or a parent that the source has dropped, make the target reject a key.
+        let late = self.late_items.values().flatten();
+        let rejected = late.filter(|item| item.disposition == REJECTED_CONSTRAINT);
+        spec.accept.extend(rejected.filter_map(Item::acceptance));
         if self.plan.iter().any(|plan| !plan.strategy.gates_every_harm) {
-            let codes = [Accepted::OmittedIntegrity, Accepted::ChangedResults, Accepted::UnknownEffect];
-            spec.accept.extend(codes.map(|loss| LossAcceptance { loss, column: "*".to_owned() }));
+            let codes = [
+                Accepted::OmittedIntegrity,
+                Accepted::ChangedResults,
+                Accepted::UnknownEffect,
+            ];
+            spec.accept.extend(codes.map(|loss| LossAcceptance {
+                loss,
+                column: "*".to_owned(),
+            }));
         }
         spec
     }
@@ -105,7 +120,8 @@ impl Job {
         if !self.lists_omissions() || self.is_cutting_over() || self.uses_snapshot() {
             return Ok(());
         }
-        self.settled_inventory().require_acceptance(&self.accepting_spec())
+        self.settled_inventory()
+            .require_acceptance(&self.accepting_spec())
     }
 
     /// Adds the check of the inventory to the prechecks of a cutover to the target.

@@ -245,7 +245,7 @@ fn omission(
     Item::omitted("foreign key", name.trim_start(), reason, consequence)
         .with_parent(table)
         .with_note(note)
-        .lacking_table(is_absent)
+        .implied_if(is_absent && consequence == Consequence::Integrity)
 }
 
 /// Returns the parents of those of the `external` keys that the target does not get.

@@ -2,7 +2,6 @@
 //! changes.
 
 use async_trait::async_trait;
-use common::schema::object_owners::TargetAccounts;
 use common::base::error_code::Code;
 use common::base::id::{JobUid, PartitionNo, TableNo, TaskNo};
 use common::cdc::Checkpoint;
@@ -16,6 +15,7 @@ use common::row::batch::RowBatch;
 use common::schema::access_limits::AccessLimits;
 use common::schema::inventory::Notes;
 use common::schema::locale::DatabaseLocale;
+use common::schema::object_owners::TargetAccounts;
 use common::schema::{SchemaObject, TableRef, TableSchema};
 use common::spec::job::JobSpec;
 use common::verify::SchemaDifference;

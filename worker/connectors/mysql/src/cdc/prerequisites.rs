@@ -154,7 +154,7 @@ async fn check_replicated_changes_logged(session: &mut MysqlSession) -> Result<O
              replicated changes",
             "restart the server with --log-slave-updates, or use its primary as the source",
         )),
-        Probed::Unknown(NotVisible { subject, fix }) => Some(cdc_failure(
+        Probed::Unknown(NotVisible { subject, fix, .. }) => Some(cdc_failure(
             format!("cannot see {subject}, and log_slave_updates is OFF"),
             fix,
         )),

@@ -5,13 +5,15 @@
 
 use std::collections::BTreeSet;
 
-use common::schema::object_owners::TargetAccounts;
 use common::base::error_code::ErrorClass;
 use common::schema::access_control::{AccessKind, AccessRule, pending_changes};
+use common::schema::object_owners::TargetAccounts;
 use connector_base::api::access_control::{AccessGap, AccessMode, AccessRequest};
 use connector_base::{Result, Role};
 
-use crate::catalog::roles_and_grants::{AccountScope, account_names, granted_database, own_account, read_rules};
+use crate::catalog::roles_and_grants::{
+    AccountScope, account_names, granted_database, own_account, read_rules,
+};
 use crate::connection::privileges::Grants;
 use crate::connection::quote::{quote_ident, quote_string};
 use crate::connection::session::{MysqlHost, MysqlSession, SQL_MODE, SessionUse};
@@ -74,8 +76,14 @@ async fn unparsable_statements(
         match session.run(&prepare).await {
             // The server's message would quote the password hash.
             Err(failed) if failed.number == SYNTAX_ERROR => gaps.push(AccessGap {
-                what: format!("{}: the target does not know the source's syntax", rule.describe()),
-                fix: Some(format!("-- create {} on the target yourself, or omit --grants", rule.account)),
+                what: format!(
+                    "{}: the target does not know the source's syntax",
+                    rule.describe()
+                ),
+                fix: Some(format!(
+                    "-- create {} on the target yourself, or omit --grants",
+                    rule.account
+                )),
                 is_fatal: !rule.optional,
             }),
             Err(failed) if failed.error.class != ErrorClass::Permanent => return Err(failed.into()),

@@ -3,11 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use common::schema::inventory::{Consequence, Item, Reason};
 use common::base::error_code::{Code, ErrorClass};
 use common::plan::naming::shell_word;
 use common::plan::preflight_result::Check;
 use common::schema::SchemaObject;
+use common::schema::inventory::{Consequence, Item, Reason};
 use common::spec::job::exact_pattern;
 use connector_base::shared::preflight::check_result_builders::{
     format_name_list, object_conflict_check,
@@ -225,7 +225,15 @@ async fn check_definers(
 }
 
 /// The privileges on `*.*` with which an account reaches other databases or the server.
-const SERVER_PRIVILEGES: [&str; 7] = ["SELECT", "INSERT", "UPDATE", "DELETE", "FILE", "SUPER", "CREATE USER"];
+const SERVER_PRIVILEGES: [&str; 7] = [
+    "SELECT",
+    "INSERT",
+    "UPDATE",
+    "DELETE",
+    "FILE",
+    "SUPER",
+    "CREATE USER",
+];
 
 /// Names the objects that the job will create without their definers.
 pub(crate) async fn check_lost_definers(ctx: &mut MysqlCheckContext<'_>) -> Result<Option<Check>> {
@@ -259,14 +267,21 @@ pub(crate) async fn check_lost_definers(ctx: &mut MysqlCheckContext<'_>) -> Resu
         if !may_assign || !(creates_accounts || account_exists(&mut ctx.session, &account).await?) {
             let titles = Vec::from_iter(objects.iter().map(|object| object.title()));
             lost.push(format!("{account} of {}", format_name_list(&titles)));
-            let raised = objects.iter().filter(|object| is_privileged && ["trigger", "event"].contains(&object.kind.as_str()));
+            let raised = objects.iter().filter(|object| {
+                is_privileged && ["trigger", "event"].contains(&object.kind.as_str())
+            });
             items.extend(raised.map(|object| {
                 let kind = format!("definer of {}", object.kind);
-                Item::omitted(&kind, &object.name, Reason::MissingDependency, Consequence::Protection)
-                    .with_note(format!(
-                        "triggers and events of {account} would run as {own}, which has server-wide \
+                Item::omitted(
+                    &kind,
+                    &object.name,
+                    Reason::MissingDependency,
+                    Consequence::Protection,
+                )
+                .with_note(format!(
+                    "triggers and events of {account} would run as {own}, which has server-wide \
                          privileges: create the definer on the target, or add --grants"
-                    ))
+                ))
             }));
         }
     }

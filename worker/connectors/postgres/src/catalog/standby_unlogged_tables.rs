@@ -99,5 +99,8 @@ pub(crate) async fn unreadable_on_standby(
         format_name_list(&names)
     );
     let fix = "-- connect to the primary, or exclude these tables with -x";
-    Ok(vec![NotVisible::new(subject, fix)])
+    Ok(vec![NotVisible {
+        is_itemized: true,
+        ..NotVisible::new(subject, fix)
+    }])
 }

@@ -274,15 +274,21 @@ impl DdlSession {
     }
 
     /// Enables row-level security on those existing `tables` that have it only on the source.
-    pub(super) async fn secure_existing_tables(&mut self, tables: &[TablePlan]) -> Result<(), PgError> {
-        let secured = tables.iter().filter(|table| self.privileges.limits.has_row_security(&table.source));
+    pub(super) async fn secure_existing_tables(
+        &mut self,
+        tables: &[TablePlan],
+    ) -> Result<(), PgError> {
+        let secured = tables
+            .iter()
+            .filter(|table| self.privileges.limits.has_row_security(&table.source));
         let sql = format!(
             "SELECT format('ALTER TABLE %s ENABLE ROW LEVEL SECURITY', oid::regclass) FROM \
              pg_catalog.pg_class WHERE NOT relrowsecurity AND oid = ANY ({})",
             sql_builder::oid_array(secured.map(|table| &table.target), &self.schema)
         );
         let rows = self.session.rows(&sql).await?;
-        self.execute_each(&Vec::from_iter(rows.into_iter().flatten().flatten())).await
+        self.execute_each(&Vec::from_iter(rows.into_iter().flatten().flatten()))
+            .await
     }
 
     async fn may_need_changes(&mut self, created: &[Created<'_>]) -> Result<bool, PgError> {

@@ -6,11 +6,11 @@
 
 use std::collections::BTreeSet;
 
-use common::schema::object_owners::TargetAccounts;
 use common::base::error_code::ErrorClass;
 use common::base::limits;
 use common::schema::SchemaObject;
 use common::schema::access_control::{AccessKind, AccessRule, pending_changes};
+use common::schema::object_owners::TargetAccounts;
 use connector_base::api::access_control::{AccessGap, AccessMode, AccessRequest};
 use connector_base::shared::connection::server_instance_pin::text_column;
 use connector_base::{Error, Result, Role};
@@ -81,11 +81,14 @@ pub(crate) async fn read_accounts(host: &PgEndpoint) -> Result<TargetAccounts> {
     let mut accounts = TargetAccounts::default();
     for row in session.rows(&sql).await? {
         let role = text_column(&row, 0);
-        let [is_own, is_privileged, is_assignable] = [1, 2, 3].map(|at| text_column(&row, at) == "true");
+        let [is_own, is_privileged, is_assignable] =
+            [1, 2, 3].map(|at| text_column(&row, at) == "true");
         if is_own {
             (accounts.own, accounts.is_privileged) = (role.clone(), is_privileged);
         }
-        accounts.assignable.extend(is_assignable.then(|| role.clone()));
+        accounts
+            .assignable
+            .extend(is_assignable.then(|| role.clone()));
         accounts.existing.insert(role);
     }
     Ok(accounts)

@@ -109,10 +109,11 @@ pub(crate) fn ensure_hidden(
     let group = spec.shard_member().ok().flatten();
     let known = BTreeMap::from_iter(plans.iter().map(|it| (it.source.full_name(), it)));
     let read = BTreeMap::from_iter(read.iter().map(|it| (it.full_name(), *it)));
-    let mut unprotected = Vec::from_iter(read.iter().filter(|(name, now)| match known.get(*name) {
-        Some(plan) => !plan.hides_data_from_group(group.as_ref()),
-        None => spec.rule_of(now).is_none() && !spec.include.contains(&exact_pattern(name)),
-    }));
+    let mut unprotected =
+        Vec::from_iter(read.iter().filter(|(name, now)| match known.get(*name) {
+            Some(plan) => !plan.hides_data_from_group(group.as_ref()),
+            None => spec.rule_of(now).is_none() && !spec.include.contains(&exact_pattern(name)),
+        }));
     // Only the exact name counts, because the user gave a wildcard for other findings.
     let accepted = BTreeSet::from_iter(spec.accept.iter().map(ToString::to_string));
     unprotected.retain(|(name, _)| !accepted.contains(&confirmation(name)));

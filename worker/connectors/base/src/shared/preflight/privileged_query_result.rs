@@ -24,6 +24,8 @@ pub struct NotVisible {
     /// The statement that makes the information visible, usually a `GRANT`. Other advice is written
     /// as an SQL comment.
     pub fix: String,
+    /// Whether the inventory of a migration has an item for each hidden thing.
+    pub is_itemized: bool,
 }
 
 impl NotVisible {
@@ -31,6 +33,7 @@ impl NotVisible {
         NotVisible {
             subject: subject.into(),
             fix: fix.into(),
+            is_itemized: false,
         }
     }
 
@@ -54,7 +57,7 @@ impl NotVisible {
 
 impl From<NotVisible> for Error {
     /// The message includes the fix, because status lines show only the message.
-    fn from(NotVisible { subject, fix }: NotVisible) -> Error {
+    fn from(NotVisible { subject, fix, .. }: NotVisible) -> Error {
         Error::permanent(Code::NotVisible, format!("cannot see {subject}: {fix}"))
     }
 }
