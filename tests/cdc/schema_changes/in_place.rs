@@ -422,7 +422,11 @@ async fn an_untraced_rename_does_not_reveal_masked_values() {
         (REUSE_COLUMN, "person"),
         (REPLACE, "twin"),
     ] {
-        for options in [&[][..], &["--resync", "--allow-mass-delete"][..]] {
+        let mut resync = vec!["--resync", "--allow-mass-delete"];
+        if [REUSE_TABLE, REUSE_COLUMN].contains(&script) {
+            resync.push("--accept=omitted-protection:twin");
+        }
+        for options in [&[][..], &resync[..]] {
             let deployment =
                 Deployment::start([Kind::Sqlite; 2], [schema, ""], &["--set", RULE]).await;
             run(&deployment.source, script).await;

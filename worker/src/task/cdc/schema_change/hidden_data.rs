@@ -149,7 +149,8 @@ pub(crate) fn ensure_hidden(
                     && !is_alike(&before.source, now)
             });
             // Nothing shows that two tables with the same columns have exchanged their names.
-            let is_twin = now.member.is_none() && column_names(now).eq(column_names(&plan.source));
+            let is_twin = now.member.is_none()
+                && column_names(spec, now).eq(column_names(spec, &plan.source));
             if is_twin || may_be_renamed(plan, presence, now, is_new) {
                 return Err(renamed_refusal(name, &old, presence));
             }
@@ -220,8 +221,16 @@ fn may_be_renamed(plan: &TablePlan, presence: Presence, now: &TableSchema, is_ne
     }
 }
 
-fn column_names(table: &TableSchema) -> impl Iterator<Item = &String> {
-    table.columns.iter().map(|column| &column.name)
+/// Omits implicit columns: an SQLite table has its `rowid` only if it has no rule.
+fn column_names<'t>(spec: &JobSpec, table: &'t TableSchema) -> impl Iterator<Item = &'t String> {
+    let engine = spec.source.engine();
+    let is_declared =
+        move |column: &&Column| engine.is_none_or(|engine| !engine.dialect().is_hidden(column));
+    table
+        .columns
+        .iter()
+        .filter(is_declared)
+        .map(|column| &column.name)
 }
 
 /// Finds a visible column in the place of a hidden one, with which it may have exchanged names.
