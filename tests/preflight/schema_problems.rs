@@ -491,7 +491,8 @@ async fn translated_check_accepts_every_source_row() {
             .await
             .expect("available");
         source.exec(&table).await;
-        let report = lab.copy(&source, &target, &["-o", "json"]).await;
+        let accept = "--accept=omitted-integrity:CONSTRAINT_1 on film";
+        let report = lab.copy(&source, &target, &["-o", "json", accept]).await;
         let is_left_out =
             ["`stars` <=", "`w` *", "`net` +"].map(|check| report.stdout.contains(check));
         assert_eq!(is_left_out, [false, false, to == Kind::Sqlite], "{report}");

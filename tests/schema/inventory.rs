@@ -133,7 +133,11 @@ async fn a_cutover_lists_what_was_created_during_cdc() {
         "{refused}"
     );
     pair.source.exec(&["DROP SCHEMA sterna CASCADE"]).await;
-    fixture.until_ready("cutover").await;
+    let refused = fixture.run(&["cutover", "--dry-run"]).await;
+    assert!(
+        refused.code != 0 && refused.stdout.contains("unknown-effect:_customer_new"),
+        "{refused}"
+    );
     let listed = omitted(&fixture.run(&["status", "-o", "json"]).await.json());
     assert_eq!(
         listed,
@@ -142,6 +146,8 @@ async fn a_cutover_lists_what_was_created_during_cdc() {
             "table _customer_new changed_later unknown"
         ]
     );
+    pair.source.exec(&["DROP TABLE _customer_new"]).await;
+    fixture.until_ready("cutover").await;
     let dir = fixture.complete_with(&[]).await;
     pair.tear_down().await;
     drop(dir);

@@ -145,7 +145,11 @@ async fn omitted_unique_and_exclusion_constraints_affect_integrity() {
         env.dir.path(),
         &["plan", &source.url, &target, "-o", "json"],
     );
-    let planned = plan.ok().await.json();
+    let planned = plan
+        .args(&["--accept", "omitted-integrity:* on t"])
+        .ok()
+        .await
+        .json();
     for name in ["late on t", "apart on t"] {
         assert_eq!(reason(&planned, name, "integrity"), "no_equivalent");
     }

@@ -127,9 +127,13 @@ async fn keys_of_partitions_are_created_or_reported_on_another_engine() {
             "INSERT INTO bill VALUES (1, 1, 1, 5), (11, 1, 99, 5)",
         ])
         .await;
-    lab.follow_until_synced(&source, &target, &[]).await;
+    let accept = "--accept=omitted-integrity:known_payee on paid";
+    lab.follow_until_synced(&source, &target, &[accept]).await;
     source.exec(&["UPDATE bill SET id = id + 1"]).await;
-    let report = lab.follow(&source, &target, &["--complete"]).ok().await;
+    let report = lab
+        .follow(&source, &target, &[accept, "--complete"])
+        .ok()
+        .await;
     for omitted in ["known_payee", "paid_receipt_key"] {
         assert!(report.stdout.contains(omitted), "{report}");
     }

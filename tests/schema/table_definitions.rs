@@ -37,7 +37,13 @@ async fn from_postgres_to_mariadb() {
             "CREATE TABLE city (mayor text) INHERITS (place)",
         ])
         .await;
-    let copied = lab.copy(&source, &target, &[]).await;
+    let copied = lab
+        .copy(
+            &source,
+            &target,
+            &["--accept=omitted-integrity:odd on state"],
+        )
+        .await;
     for named in ["odd (", "city inherits from place"] {
         assert!(copied.stdout.contains(named), "{named}: {copied}");
     }

@@ -319,6 +319,10 @@ const GUARDED: &str = "CREATE ROLE ann; CREATE ROLE api; CREATE TABLE note (id i
     CREATE FUNCTION notes() RETURNS SETOF note SECURITY DEFINER LANGUAGE sql AS 'TABLE public.note'; \
     CREATE VIEW listed AS TABLE note; ALTER FUNCTION notes OWNER TO api; ALTER VIEW listed OWNER TO api";
 
+fn clone_as_administrator(dir: &TestDir, source: &str, target: &str) -> Sterna {
+    clone(dir, source, target).superuser("an administrator's copy has the most to give away")
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn objects_that_run_as_their_owner_keep_it_or_are_refused() {
     let ([server, other], dir) = ([(); 2].map(|()| PgServer::start(&[])), TestDir::new());
@@ -327,13 +331,16 @@ async fn objects_that_run_as_their_owner_keep_it_or_are_refused() {
     }
     server.sql("shop", GUARDED);
     let source = server.url("shop");
-    clone(&dir, &source, &server.url("copy")).ok().await;
+    clone_as_administrator(&dir, &source, &server.url("copy"))
+        .ok()
+        .await;
     let read = "SET ROLE ann; SELECT author FROM notes()";
     assert_eq!(server.sql("copy", read), "api");
-    assert_eq!(server.sql("copy", "SELECT author FROM listed"), "api");
+    // The policy applies to the view's owner, and grants the administrator's name no row.
+    assert_eq!(server.sql("copy", "SELECT count(*) FROM listed"), "0");
 
     other.sql("postgres", "CREATE DATABASE copy");
-    let refused = clone(&TestDir::new(), &source, &other.url("copy"))
+    let refused = clone_as_administrator(&TestDir::new(), &source, &other.url("copy"))
         .run()
         .await;
     for word in [
@@ -346,7 +353,7 @@ async fn objects_that_run_as_their_owner_keep_it_or_are_refused() {
     assert_eq!(other.sql("copy", "SELECT to_regclass('note')"), "");
 
     server.sql("shop", "REVOKE CONNECT ON DATABASE shop FROM PUBLIC");
-    let refused = clone(&TestDir::new(), &source, &server.url("closed"))
+    let refused = clone_as_administrator(&TestDir::new(), &source, &server.url("closed"))
         .run()
         .await;
     assert!(
@@ -366,7 +373,7 @@ async fn existing_tables_have_row_security_before_their_first_row() {
     server.sql("copy", existing);
     let (source, target) = (server.url("shop"), server.url("copy"));
     let append = ["--target-mode", "append"];
-    let refused = clone(&TestDir::new(), &source, &target)
+    let refused = clone_as_administrator(&TestDir::new(), &source, &target)
         .args(&append)
         .run()
         .await;
@@ -376,7 +383,9 @@ async fn existing_tables_have_row_security_before_their_first_row() {
     );
 
     let truncate = ["--target-mode", "truncate", "--follow"];
-    let mut job = clone(&dir, &source, &target).args(&truncate).spawn();
+    let mut job = clone_as_administrator(&dir, &source, &target)
+        .args(&truncate)
+        .spawn();
     job.wait_output("in sync", short_wait()).await;
     assert_eq!(server.sql("copy", "SELECT count(*) FROM note"), "2");
     assert_eq!(server.sql("copy", "SET ROLE ann; TABLE note"), "");

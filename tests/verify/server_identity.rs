@@ -65,7 +65,8 @@ async fn a_mariadb_source_with_the_same_server_id_is_another_server() {
     );
     for server in [&*first, &second] {
         server.create("shop").await;
-        let account = "CREATE OR REPLACE USER plain IDENTIFIED BY 'secret'; GRANT SELECT, SHOW VIEW, TRIGGER, EVENT ON shop.* TO plain";
+        let account = "CREATE OR REPLACE USER plain IDENTIFIED BY 'secret'; GRANT SELECT, SHOW VIEW, TRIGGER, EVENT ON shop.* TO plain; \
+            GRANT SELECT ON mysql.proc TO plain";
         server
             .exec("shop", &[ITEMS, "ANALYZE TABLE item", account])
             .await;

@@ -70,7 +70,8 @@ async fn kill_the_first_worker(bank: &Bank, transfers: &Transfers, target: &str)
     if bank.db.kind != Kind::Sqlite {
         let text = std::fs::read_to_string(&file).expect("written");
         let text = text.replace("[target]", "password = { env = \"AUDITOR\" }\n[target]");
-        std::fs::write(&file, text).expect("writable");
+        let accept = "accept = ['unknown-effect:of the source']\n";
+        std::fs::write(&file, accept.to_owned() + &text).expect("writable");
     }
     cluster.sterna(&["apply", "-f", &file]).ok().await;
     cluster

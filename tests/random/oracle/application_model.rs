@@ -44,6 +44,14 @@ fn references_customer(table: &str, cascades: bool) -> String {
     format!("CONSTRAINT {table}_customer FOREIGN KEY (customer) REFERENCES customer (id){action}")
 }
 
+/// The application chooses the IDs of its orders. A copy advances a sequence that is behind them, so
+/// dumps can be equal only if the source's is ahead.
+fn reserve_order_ids(story: &Story) -> Option<&'static str> {
+    let are_dumps_compared = [story.from, story.to] == [Kind::Postgres; 2];
+    (story.has(Setup::SerialKey) && are_dumps_compared)
+        .then_some("ALTER SEQUENCE orders_id_seq RESTART 100000")
+}
+
 /// Returns the statements that create the shop's tables and their constant rows.
 pub fn schema(story: &Story, kind: Kind) -> Vec<String> {
     let serial = match kind {
@@ -71,6 +79,7 @@ pub fn schema(story: &Story, kind: Kind) -> Vec<String> {
         ),
         format!("CREATE TABLE journal (id {serial}, number INT NOT NULL)"),
     ];
+    sql.extend(reserve_order_ids(story).map(String::from));
     if story.has(Setup::KeylessTable) {
         sql.push("CREATE TABLE visit (page INT)".to_owned());
         if kind == Kind::Postgres {

@@ -71,6 +71,13 @@ async fn assert_plans_handle_objects(env: &TestEnv, source: &Database, objects: 
         if source.kind == Kind::Postgres && kind != Kind::Postgres {
             args.extend(["--accept", "omitted-rows:contents"]);
         }
+        if kind != source.kind {
+            args.extend([
+                "--accept=omitted-integrity:k_own_check *",
+                "--accept=omitted-integrity:k_exclusion *",
+                "--accept=omitted-integrity:k_partial *",
+            ]);
+        }
         match (source.kind, kind) {
             (Kind::Postgres, Kind::Postgres) => target.script(postgres::EXTENSION_TABLE).await,
             (Kind::Postgres, _) => args.extend(["--accept", "omitted-rows:k_setting of plpgsql"]),

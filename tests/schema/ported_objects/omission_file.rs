@@ -24,13 +24,21 @@ async fn one_harmless_file_has_every_omitted_definition() {
     );
     source.script(SCHEMA).await;
     let planned = env.dir.file("planned.sql");
+    let accept = "--accept=omitted-integrity:t_a_check on t";
     Sterna::new(
         env.dir.path(),
-        &["plan", &source.url, &target.url, "--not-migrated", &planned],
+        &[
+            "plan",
+            &source.url,
+            &target.url,
+            "--not-migrated",
+            &planned,
+            accept,
+        ],
     )
     .ok()
     .await;
-    let report = copy(&env, &source, &target, &[]).await;
+    let report = copy(&env, &source, &target, &[accept]).await;
     let text = read_lossy(
         report["report"]["not_migrated_file"]
             .as_str()
@@ -54,7 +62,13 @@ async fn one_harmless_file_has_every_omitted_definition() {
     target.script(&text).await;
     assert_eq!(count(&target, "t").await, 0);
 
-    let again = ["--target-mode", "recreate", "--not-migrated", &planned];
+    let again = [
+        "--target-mode",
+        "recreate",
+        "--not-migrated",
+        &planned,
+        accept,
+    ];
     assert_eq!(
         copy(&env, &source, &target, &again).await["report"]["not_migrated_file"],
         planned

@@ -277,7 +277,14 @@ async fn assert_random_checks_agree(from: Kind, to: Kind) {
         lab.database(to, "checks_copy").await,
     );
     let tables = create_random_tables(&source).await;
-    let report = lab.copy(&source, &target, &["-o", "json"]).await.stdout;
+    let report = lab
+        .copy(
+            &source,
+            &target,
+            &["-o", "json", "--accept=omitted-integrity:*"],
+        )
+        .await
+        .stdout;
     let (mut source, mut target) = (Session::open(&source).await, Session::open(&target).await);
     let (mut rejected, mut failures) = (0, Vec::new());
     for (name, definition) in &tables {
