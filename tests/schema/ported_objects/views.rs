@@ -87,10 +87,9 @@ async fn a_view_that_the_application_has_replaced_is_kept() {
             report["objects"]
         );
         let verify = ["verify", &source.url, &target.url, "-o", "json"];
-        assert_states(
-            &Sterna::new(env.dir.path(), &verify).ok().await.json(),
-            "own=different",
-        );
+        let verified = Sterna::new(env.dir.path(), &verify).run().await;
+        assert_eq!(verified.code, 10, "{verified}");
+        assert_states(&verified.json(), "own=different");
         let recreated = env
             .clone(&source, &target, &["--target-mode", "recreate"])
             .run()
