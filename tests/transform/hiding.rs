@@ -44,3 +44,38 @@ async fn rules_and_exclusions_reach_children_and_referencing_columns() {
         assert_eq!(target.query_bool(holds).await, Ok(true), "{holds}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_partition_or_a_filter_of_a_child_does_not_open_a_way_around_a_rule() {
+    const RULES: &str = "table=[{ name = 'member', column = [{ name = 'mail', mask = { hash = { salt = { env = 'SALT' } } } }] }, \
+        { name = 'note', filter = 'tenant == 7' }, { name = 'old_note', filter = 'id > 0' }]";
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
+    let source = lab.database(Kind::Postgres, "around").await;
+    let target = lab.database(Kind::Sqlite, "around_copy").await;
+    let schema = "CREATE TABLE member (id int, mail text) PARTITION BY LIST (id);
+        CREATE TABLE early PARTITION OF member (UNIQUE (mail)) DEFAULT;
+        CREATE TABLE orders (id int PRIMARY KEY, buyer text REFERENCES early (mail));
+        CREATE TABLE note (id int, tenant int); CREATE TABLE old_note () INHERITS (note);
+        INSERT INTO member VALUES (1, 'a@x'); INSERT INTO orders VALUES (1, 'a@x')";
+    source.exec(&[schema]).await;
+    let copy = |accept: &[&str]| {
+        let options = [
+            "--set",
+            RULES,
+            "--accept=changed-results:*",
+            "--accept=omitted-integrity:*",
+        ];
+        let command = lab.clone(&source, &target, &options).args(accept);
+        command.env("SALT", "pepper")
+    };
+    let flag = "omitted-protection:old_note";
+    let refused = copy(&[]).run().await;
+    assert!(
+        refused.code == 8 && refused.stderr.contains(flag),
+        "{refused}"
+    );
+    copy(&["--accept", flag]).ok().await;
+    let is_masked =
+        "SELECT count(*) = 1 FROM orders JOIN member ON buyer = mail WHERE length(buyer) = 64";
+    assert_eq!(target.query_bool(is_masked).await, Ok(true));
+}

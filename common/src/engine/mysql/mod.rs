@@ -283,12 +283,12 @@ impl Dialect for MysqlDialect {
         flavor::translate_flavor(tables, source, target, mapping);
     }
 
-    /// The partitioning clause starts on its own line. The first line is skipped because it may
-    /// contain the table comment.
     fn merged_tables(&self, table: &TableSchema) -> Vec<String> {
         storage_engine::merged_tables(table)
     }
 
+    /// The partitioning clause starts on its own line. The first line is skipped because it may
+    /// contain the table comment.
     fn partitions_in(&self, options: &str) -> Option<usize> {
         let second = options.find('\n')?;
         let at = second + options[second..].find("PARTITION BY")?;

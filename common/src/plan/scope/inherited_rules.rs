@@ -2,11 +2,12 @@
 //!
 //! An inheritance child gets the filters and hidden columns of its ancestors. A referencing column is
 //! masked or dropped like the column that it references. A table's own filter, mask or `drop` takes
-//! precedence, and so does a column rule that has only a name.
+//! precedence, and so does a column rule that has only a name. A filter that does so needs acceptance.
 
 use std::collections::BTreeMap;
 
 use crate::plan::naming::ParentTableIndex;
+use crate::schema::inventory::{Consequence, Item, Reason};
 use crate::schema::table_hierarchy::TableHierarchy;
 use crate::schema::{Engine, ForeignKey, TableSchema};
 use crate::spec::job::JobSpec;
@@ -27,6 +28,7 @@ impl JobSpec {
         let hierarchy = TableHierarchy::new(engine, tables.iter().copied());
         let (parents, stated) = (ParentTableIndex::among(&tables), self.rules_by_table());
         let names = Vec::from_iter(tables.iter().map(|table| table.full_name()));
+        let positions = BTreeMap::from_iter(names.iter().zip(0..));
         let stated_rule = |name: &String| stated.get(name.as_str()).copied();
         let mut rules = BTreeMap::from_iter(names.iter().map(|name| {
             let rule = stated_rule(name).cloned();
@@ -44,8 +46,12 @@ impl JobSpec {
                 let above = ancestors.iter().filter_map(|at| stated_rule(&names[*at]));
                 offer.filter = conjunction(above.filter_map(TableRule::own_filter));
                 for key in &table.foreign_keys {
-                    if let Some(parent) = parents.of(key, table) {
-                        let rule = &rules[&parent.full_name()];
+                    let Some(parent) = parents.of(key, table) else {
+                        continue;
+                    };
+                    // A table partition holds the values that the rule of its root hides.
+                    for holder in hierarchy.line(positions[&parent.full_name()]) {
+                        let rule = &rules[&names[holder]];
                         offer.columns.extend(follow_key(table, key, parent, rule));
                     }
                 }
@@ -65,6 +71,33 @@ impl JobSpec {
             columns: rule.columns,
         };
         inherited.into_iter().map(named).collect()
+    }
+
+    /// Returns an item for each inheritance child whose own filter replaces that of an ancestor.
+    pub fn overridden_filters(&self, engine: Engine, tables: &[TableSchema]) -> Vec<Item> {
+        if !self.has_filters() {
+            return Vec::new();
+        }
+        let (hierarchy, stated) = (TableHierarchy::new(engine, tables), self.rules_by_table());
+        let filter = |at: usize| stated.get(tables[at].full_name().as_str())?.own_filter();
+        let item = |child: usize| {
+            let own = filter(child)?;
+            let mut ancestors = hierarchy.ancestors(child).into_iter();
+            let parent = ancestors.find(|at| filter(*at).is_some_and(|other| other != own))?;
+            let (child, parent) = (tables[child].full_name(), tables[parent].full_name());
+            let note = format!(
+                "the filter of {child} replaces that of {parent}, whose queries return its rows: \
+                 remove it, or make sure that it includes the condition of {parent}"
+            );
+            let item = Item::omitted(
+                "inherited filter of",
+                &child,
+                Reason::NotRequested,
+                Consequence::Protection,
+            );
+            Some(item.with_parent(child).with_note(note))
+        };
+        (0..tables.len()).filter_map(item).collect()
     }
 
     /// Returns the job with the `inherited` rules added to its own.

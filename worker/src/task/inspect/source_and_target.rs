@@ -239,6 +239,7 @@ pub(crate) async fn pair_inspections(
     inventory.extend(Box::pin(extension_data::inspection::run(sides, spec)).await?);
     let mut notes = std::mem::take(&mut at_source.notes);
     let (from, to) = (at_source.facts.engine, at_target.facts.engine);
+    inventory.extend(spec.overridden_filters(from, &at_source.tables));
     let inherited_rules = spec.inherited_rules(from, &at_source.tables);
     let spec = &spec.inherit(&inherited_rules);
     table_selection::check_exclusions(spec, [&at_source, &at_target], &inventory, &mut notes)?;
