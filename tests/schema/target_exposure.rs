@@ -339,6 +339,26 @@ async fn objects_that_run_as_their_owner_keep_it_or_are_refused() {
     // The policy applies to the view's owner, and grants the administrator's name no row.
     assert_eq!(server.sql("copy", "SELECT count(*) FROM listed"), "0");
 
+    // A job for selected tables leaves the owners of the target's own objects alone.
+    server.sql(
+        "copy",
+        "ALTER FUNCTION notes OWNER TO ann; DROP VIEW listed",
+    );
+    let some = [
+        "-t",
+        "note",
+        "-x",
+        "view listed",
+        "--target-mode",
+        "truncate",
+    ];
+    clone_as_administrator(&TestDir::new(), &source, &server.url("copy"))
+        .args(&some)
+        .ok()
+        .await;
+    let owner = "SELECT proowner::regrole FROM pg_proc WHERE proname = 'notes'";
+    assert_eq!(server.sql("copy", owner), "ann");
+
     other.sql("postgres", "CREATE DATABASE copy");
     let refused = clone_as_administrator(&TestDir::new(), &source, &other.url("copy"))
         .run()

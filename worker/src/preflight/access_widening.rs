@@ -103,20 +103,40 @@ async fn keep_owners(
     found: &mut Findings,
 ) -> Result<()> {
     let accounts = access.target.writable()?.accounts().await?;
-    for (object, owner) in owner_dependent_objects(&plan.objects, rules, &accounts) {
-        if accounts.assignable.contains(owner) {
+    let foreign = foreign_objects(access).await?;
+    let (touching, rules): (Vec<_>, Vec<_>) = rules
+        .iter()
+        .cloned()
+        .partition(|rule| foreign.contains(&rule.object));
+    for (object, owner) in owner_dependent_objects(&plan.objects, &rules, &accounts) {
+        // An owner gets all of its objects back, so it must have none among the target's own.
+        if accounts.assignable.contains(owner) && touching.iter().all(|rule| rule.account != owner)
+        {
             found.kept_owners.insert(owner.to_owned());
             continue;
         }
         let own = &accounts.own;
         let note = format!(
             "objects that run as {owner} would run as {own}: on the target, create {owner} and grant \
-             it to {own}, or add --grants"
+             it to {own}; or add --grants, or exclude these objects"
         );
         let kind = format!("owner of {}", object.kind);
         found.items.push(lost_protection(&kind, &object.name, note));
     }
     Ok(())
+}
+
+/// Returns the target's routines, views and types, if the job has selected only some tables. They keep
+/// their owners and privileges.
+async fn foreign_objects(access: &AccessMigration<'_>) -> Result<BTreeSet<String>> {
+    if access.spec.include.is_empty() || access.spec.target.is_assumed_empty() {
+        return Ok(BTreeSet::new());
+    }
+    let existing = access.target.access_rules(access.spec).await?.into_iter();
+    let objects = existing.filter(|rule| {
+        rule.kind == AccessKind::Owner && rule.table.is_none() && !rule.database_wide
+    });
+    Ok(objects.map(|rule| rule.object).collect())
 }
 
 /// Returns an item for the public `SECURITY DEFINER` routines of a database that only the source has

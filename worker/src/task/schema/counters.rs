@@ -10,6 +10,7 @@ use common::base::limits::BATCH_TABLES_MAX;
 use common::cutover::named_sequences::{SequenceAdvance, SequenceState};
 use common::engine::type_name_parser::contains_word;
 use common::plan::naming;
+use common::schema::access_changes::bare_name;
 use common::schema::counters::{CounterFloor, LaggingCounter};
 use common::schema::{CanonicalType, Catalog, ColumnDefault, TableRef, TableSchema};
 use common::spec::job::{FollowMode, JobPurpose, JobSpec};
@@ -72,7 +73,18 @@ async fn record_previous(
                 .extend(ahead.map(|next| (table.place(), next)));
         }
     }
-    for (name, state) in read_sequences(target, Role::Target).await? {
+    // Any other sequence belongs to the target's users, who may restart it meanwhile.
+    let named = BTreeSet::from_iter(catalog.objects.iter().map(|object| bare_name(&object.name)));
+    let defaults = catalog
+        .tables
+        .iter()
+        .flat_map(|table| default_expressions(&table.schema));
+    let defaults = Vec::from_iter(defaults.filter(|sql| sql.contains("nextval("))).join(" ");
+    let mut sequences = read_sequences(target, Role::Target).await?;
+    sequences.retain(|sequence, _| {
+        named.contains(&sequence.name) || contains_word(&defaults, &sequence.name)
+    });
+    for (name, state) in sequences {
         if let (Ok(next), false) = (i64::try_from(state.next), state.cycles) {
             previous.sequences.push((name, next, state.ascends));
         }
