@@ -142,7 +142,8 @@ pub(crate) async fn start_scheduled_jobs(ctx: &TaskContext) -> Result<()> {
     if spec.has_recovery_target() && Box::pin(has_undated_jobs(&*ctx.source()?, spec)).await? {
         return Ok(());
     }
-    if !spec.starts_scheduled_jobs() {
+    // A copy that Sterna 0.2 planned has not announced that they stay paused.
+    if !spec.starts_scheduled_jobs() && plan.strategy.gates_every_harm {
         return ctx.target()?.resume_passive_settings().await;
     }
     let current = ctx.shared.contexts.fetch_current(ctx.lease.job, &ctx.job);
