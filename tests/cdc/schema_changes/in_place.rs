@@ -392,10 +392,10 @@ async fn a_resync_asks_whether_two_tables_have_exchanged_names() {
     let deployment = Deployment::start([Kind::Sqlite; 2], [schema, ""], &["--set", RULE]).await;
     let stopped = deployment.refusal(&["--resync"]).await;
     assert!(
-        stopped.contains("--accept omitted-protection:twin"),
+        stopped.contains("--accept unknown-effect:twin"),
         "{stopped}"
     );
-    let confirmed = ["--accept=omitted-protection:twin", "--resync", "--complete"];
+    let confirmed = ["--accept=unknown-effect:twin", "--resync", "--complete"];
     deployment.job().args(&confirmed).ok().await;
 }
 
@@ -424,7 +424,7 @@ async fn an_untraced_rename_does_not_reveal_masked_values() {
     ] {
         let mut resync = vec!["--resync", "--allow-mass-delete"];
         if [REUSE_TABLE, REUSE_COLUMN].contains(&script) {
-            resync.push("--accept=omitted-protection:twin");
+            resync.push("--accept=unknown-effect:twin");
         }
         for options in [&[][..], &resync[..]] {
             let deployment =

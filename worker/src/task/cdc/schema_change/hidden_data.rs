@@ -173,7 +173,7 @@ fn renamed_refusal(name: &str, old: &str, presence: Presence) -> Error {
 
 /// Returns the acceptance by which the user states that `table` holds no hidden data.
 fn confirmation(table: &str) -> String {
-    format!("omitted-protection:{}", exact_pattern(table))
+    format!("unknown-effect:{}", exact_pattern(table))
 }
 
 fn exclusion(table: &str) -> Remedy {
