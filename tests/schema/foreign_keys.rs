@@ -74,9 +74,41 @@ async fn a_backup_chain_keeps_a_key_to_another_database_and_its_cascades() {
         .await;
     row_diff::assert_same(&source, &target, &[]).await;
     assert_enforced(&target).await;
-    for side in [&source, &target] {
-        side.script("DROP TABLE line, orders").await;
+    target.script("DROP TABLE line, orders, person").await;
+
+    // A one-time copy beside the source does not constrain the source's parent.
+    let refused = env.clone(&source, &target, &[]).run().await;
+    let flag = "omitted-integrity:buyer on orders";
+    assert!(refused.code == 8 && refused.stderr.contains(flag), "{refused}");
+    env.clone(&source, &target, &["--accept", flag]).ok().await;
+    accounts.script("DELETE FROM person").await;
+    let is_kept = target.query_bool("SELECT count(*) = 4 FROM orders").await;
+    assert_eq!(is_kept, Ok(true));
+    source.script("DROP TABLE line, orders").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_that_the_target_cannot_create_stops_the_copy_until_it_can() {
+    let env = TestEnv::new(&[Kind::Postgres]).await.expect("available");
+    let source = env.database(Kind::Postgres, "src").await;
+    let target = env.database(Kind::Postgres, "tgt").await;
+    source
+        .script(&format!(
+            "{PEOPLE}; CREATE TABLE orders (id int, person int CONSTRAINT buyer REFERENCES person) \
+             PARTITION BY LIST (id); CREATE TABLE rest PARTITION OF orders DEFAULT; \
+             SET session_replication_role = replica; {ORPHAN}"
+        ))
+        .await;
+    let flag = "omitted-integrity:buyer on orders";
+    for _ in 0..2 {
+        let stopped = env.clone(&source, &target, &[]).run().await;
+        assert!(stopped.code == 8 && stopped.stderr.contains(flag), "{stopped}");
     }
+    for side in [&source, &target] {
+        side.script("DELETE FROM orders").await;
+    }
+    env.clone(&source, &target, &[]).ok().await;
+    assert_enforced(&target).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -37,7 +37,8 @@ pub struct Item {
     /// Whether the item is excluded only because it uses a table that the job does not select.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) lacks_table: bool,
-    /// Whether the user's options leave the item nothing to act on, so that nobody has to decide.
+    /// Whether nobody has to decide, because the user's options leave the item nothing to act on, or
+    /// because the target still enforces it for new rows.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_implied: bool,
 }
@@ -178,6 +179,12 @@ impl Item {
     /// Creates an omitted item with the usual consequence of its kind.
     pub fn omitted_definition(kind: &str, name: &str, reason: Reason) -> Item {
         Item::omitted(kind, name, reason, Consequence::of_kind(kind))
+    }
+
+    /// Creates the item for a foreign key that the target has not created, or that its rows violate.
+    pub fn rejected_foreign_key(key: &str, table: &str, note: String) -> Item {
+        let name = format!("{key} on {table}");
+        Item::omitted_definition("foreign key", name.trim_start(), Reason::Rejected).with_note(note)
     }
 
     /// Creates an omitted item with a standard note.

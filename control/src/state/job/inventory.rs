@@ -6,16 +6,12 @@ use common::cutover::{CutoverOperation, Side};
 use common::plan::Plan;
 use common::plan::loss_acceptance::{Accepted, LossAcceptance};
 use common::protocol::task::{TaskKind, TaskResult};
-use common::schema::inventory::{Consequence, Disposition, Inventory, Item, Reason};
+use common::schema::inventory::{Inventory, Item, Reason};
 use common::spec::job::JobSpec;
 use common::verify::schema_drift_and_failures::drift_note;
 
 /// The key in `Job::late_items` of what the job's final cleanup has found.
 pub(super) const CLEANUP_ITEMS: &str = "cleanup";
-const REJECTED_CONSTRAINT: Disposition = Disposition::Omitted {
-    reason: Reason::Rejected,
-    consequence: Consequence::Integrity,
-};
 
 impl Job {
     /// Returns what the job migrates, excludes and omits. Every report and verdict uses this list.
@@ -93,13 +89,9 @@ impl Job {
         self.plan.iter().any(|plan| plan.strategy.lists_omissions)
     }
 
-    /// Returns the job's options, with acceptances for the items that the gate does not ask about.
+    /// Returns the job's options, which accept what Sterna 0.2 did not ask about if it planned the job.
     fn accepting_spec(&self) -> JobSpec {
         let mut spec = self.spec.clone();
-        // Only the copied rows, or a parent that the source has dropped, make the target reject a key.
-        let late = self.late_items.values().flatten();
-        let rejected = late.filter(|item| item.disposition == REJECTED_CONSTRAINT);
-        spec.accept.extend(rejected.filter_map(Item::acceptance));
         if self.plan.iter().any(|plan| !plan.strategy.gates_every_harm) {
             let codes = [
                 Accepted::OmittedIntegrity,
@@ -114,10 +106,9 @@ impl Job {
         spec
     }
 
-    /// Fails if the source has gained an item whose omission needs acceptance. A cutover has its
-    /// own check, and a snapshot does not include later changes.
+    /// Fails if an item that was found after planning needs acceptance. A cutover has its own check.
     pub(super) fn require_accepted_omissions(&self) -> Result<(), Failure> {
-        if !self.lists_omissions() || self.is_cutting_over() || self.uses_snapshot() {
+        if !self.lists_omissions() || self.is_cutting_over() {
             return Ok(());
         }
         self.settled_inventory()

@@ -339,7 +339,12 @@ impl State {
                 }
                 Phase::Indexing if job.add_objects() => {}
                 Phase::Following if job.batched(Job::add_following) => {}
-                Phase::Indexing | Phase::Following => self.enter_phase(id, Phase::Verifying),
+                // Resuming this phase tries again what the target has rejected.
+                Phase::Indexing => match job.require_accepted_omissions() {
+                    Err(failure) => return self.fail(id, failure),
+                    Ok(()) => self.enter_phase(id, Phase::Verifying),
+                },
+                Phase::Following => self.enter_phase(id, Phase::Verifying),
                 Phase::Verifying if job.batched(Job::add_row_verification) => {}
                 Phase::Verifying => match job.check_null_counts() {
                     Err(failure) => return self.fail(id, failure),

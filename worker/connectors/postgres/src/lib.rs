@@ -516,12 +516,7 @@ impl TargetConnector for Postgres {
         ))
     }
 
-    async fn broken_keys(&self, table: &TablePlan) -> Result<Vec<String>> {
-        let tables = std::slice::from_ref(table);
-        Ok(self.broken_keys_by_table(tables).await?.concat())
-    }
-
-    async fn broken_keys_by_table(&self, tables: &[TablePlan]) -> Result<Vec<Vec<String>>> {
+    async fn broken_keys(&self, tables: &[TablePlan]) -> Result<Vec<Vec<Item>>> {
         foreign_keys::describe_broken_keys(&self.host, tables).await
     }
 

@@ -157,7 +157,7 @@ async fn disarm(ctx: &TaskContext, step: &CutoverTask, side: Side) -> Result<Tas
             Err(error) if error.class == ErrorClass::Permanent => {
                 let note = format!("foreign keys remain NOT VALID: {}", error.failure.what);
                 let item = Item::omitted_definition("foreign key", "validation", Reason::Rejected);
-                items.push(item.with_note(note));
+                items.push(item.with_note(note).implied_if(true));
             }
             validated => validated?,
         }

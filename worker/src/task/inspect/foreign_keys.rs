@@ -23,6 +23,8 @@ use connector_base::api::foreign_keys::ParentTable;
 use connector_base::shared::preflight::check_result_builders::format_name_list;
 use connector_base::{Connector, Inspection, Result};
 
+use crate::preflight::same_database::share_read_only_scope;
+
 /// Why the keys to a parent are omitted, and the clause that says so.
 type Obstacle = (Reason, String);
 
@@ -47,8 +49,8 @@ impl InspectedKeys {
 
 /// Removes the omitted keys from `tables`. `others` are the tables of a reload's parent job.
 pub(crate) async fn resolve_keys(
+    (connector, at_source): (&dyn Connector, &Inspection),
     (target, at_target): (&dyn Connector, &Inspection),
-    at_source: &Inspection,
     spec: &JobSpec,
     tables: &mut [TableSchema],
     others: Vec<TableRef>,
@@ -71,7 +73,7 @@ pub(crate) async fn resolve_keys(
             .filter(|key| !own.has_parent_of(key));
         external.extend(keys.map(|key| (table, key)));
     }
-    let obstacles = find_obstacles((target, at_target), source, spec, &external).await?;
+    let obstacles = find_obstacles((connector, source), (target, at_target), spec, &external).await?;
     for (table, key) in &external {
         let obstacle = obstacles.get(&key.parent());
         found
@@ -128,7 +130,7 @@ pub(crate) fn check_outside_parents(spec: &JobSpec, catalog: &Catalog) -> Option
             found,
         )
         .means("the copied rows can prevent deletes and key changes in these tables")
-        .fix("-- for a test copy, use another server or drop these foreign keys afterwards")
+        .fix("-- for a test copy, drop these foreign keys afterwards")
     })
 }
 
@@ -250,8 +252,8 @@ fn omission(
 
 /// Returns the parents of those of the `external` keys that the target does not get.
 async fn find_obstacles(
+    (connector, source): (&dyn Connector, &EndpointFacts),
     (target, at_target): (&dyn Connector, &Inspection),
-    source: &EndpointFacts,
     spec: &JobSpec,
     external: &[(&TableSchema, &ForeignKey)],
 ) -> Result<BTreeMap<TableRef, Obstacle>> {
@@ -292,6 +294,7 @@ async fn find_obstacles(
         JobPurpose::Migrate | JobPurpose::Repair(_) => target.source_tables(spec).await?,
         _ => at_target.tables.clone(),
     };
+    let is_beside_source = Box::pin(is_copy_beside_source(connector, target, spec)).await?;
     let (existing, mut obstacles) = (TableIndex::new(&existing), BTreeMap::new());
     for (table, key) in external {
         let name = naming::target_table_ref(spec, table, engine, engine);
@@ -302,11 +305,28 @@ async fn find_obstacles(
                 keys.all(|it| it.name != key.name || it.references_table != key.references_table)
                     .then(not_copied)
             }
+            None if is_beside_source && key.references_schema.is_some() && on_target(key) == key.parent() => {
+                let why = ", and the copy would prevent deletes in that table of the source";
+                Some((Reason::NotRequested, why.to_owned()))
+            }
             None => creation_obstacle(spec, (table, key), parents.get(&on_target(key)), engine),
         };
         obstacles.extend(obstacle.map(|it| (key.parent(), it)));
     }
     Ok(obstacles)
+}
+
+/// Returns whether the job makes a one-time copy whose keys could reference the source's own tables.
+async fn is_copy_beside_source(
+    source: &dyn Connector,
+    target: &dyn Connector,
+    spec: &JobSpec,
+) -> Result<bool> {
+    Ok(spec.loads_live_database()
+        && spec.follow != FollowMode::Live
+        && !spec.source.is_archive()
+        && !spec.target.is_assumed_empty()
+        && share_read_only_scope(source, target).await?)
 }
 
 fn creation_obstacle(

@@ -251,7 +251,7 @@ pub(crate) async fn pair_inspections(
     let mut tables = table_selection::select_tables(spec, from, tables, migrated)?;
     preflight::blocking_error(table_limit::check(tables.len()).as_slice()).map_or(Ok(()), Err)?;
     same_database::ensure_distinct(source, target, spec, &tables).await?;
-    let resolving = resolve_keys((target, &at_target), &at_source, spec, &mut tables, others);
+    let resolving = resolve_keys((source, &at_source), (target, &at_target), spec, &mut tables, others);
     let keys = Box::pin(resolving).await?;
     inventory.withdraw(keys.omitted.clone());
     let spec = &map_to_existing_names(spec, &tables, &at_target.tables, from, to, &mut notes);

@@ -113,7 +113,7 @@ pub(crate) async fn validate_reloaded_keys(
             );
             let name = format!("validation on the {side}");
             let item = Item::omitted_definition("foreign key", &name, Reason::Rejected);
-            Ok(vec![item.with_note(note)])
+            Ok(vec![item.with_note(note).implied_if(true)])
         }
         validated => validated.map(|()| Vec::new()),
     }
@@ -228,24 +228,22 @@ pub(super) async fn create(
     let altered = target_schemas(plan, checkpoint.altered.keys());
     let mut omitted = Vec::new();
     for table in &mut tables {
-        let mut notes = remove_keys_to(table, &suspended);
-        notes.extend(remove_unsupported_keys(&mut table.target, &altered, plan));
-        omitted.push(notes);
+        let mut items = remove_keys_to(table, &suspended);
+        items.extend(remove_unsupported_keys(&mut table.target, &altered, plan));
+        omitted.push(items);
     }
     table_ddl::run(ctx, kind, tables.clone(), Vec::new()).await?;
     let target = ctx.target()?;
-    let query = target.writable()?.broken_keys_by_table(&tables);
+    let query = target.writable()?.broken_keys(&tables);
     let broken = ctx.meter.timed(WaitOn::Target, query).await?;
     let mut results = Vec::new();
-    for ((mut notes, broken), table) in omitted.into_iter().zip(broken).zip(&tables) {
-        notes.extend(broken);
-        results.push(if notes.is_empty() {
+    for (mut items, broken) in omitted.into_iter().zip(broken) {
+        items.extend(broken);
+        results.push(if items.is_empty() {
             TaskResult::Done
         } else {
-            let name = format!("on {}", table.source.full_name());
-            let item = Item::omitted_definition("foreign key", &name, Reason::Rejected)
-                .with_note(notes[0].clone());
-            plan.attach_items(TaskResult::Noted(notes), vec![item])
+            let notes = items.iter().map(|item| item.note.clone()).collect();
+            plan.attach_items(TaskResult::Noted(notes), items)
         });
     }
     Ok(results)
@@ -265,47 +263,49 @@ fn references_table(key: &ForeignKey, table: &TableSchema) -> bool {
 }
 
 /// Removes the foreign keys that the target engine cannot create because their parent table was
-/// altered, as a new plan would. Returns a note for each.
+/// altered, as a new plan would. Returns an item for each.
 fn remove_unsupported_keys(
     table: &mut TableSchema,
     altered: &[&TableSchema],
     plan: &Plan,
-) -> Vec<String> {
-    let (mut notes, to) = (Vec::new(), plan.target.engine);
+) -> Vec<Item> {
+    let (mut items, to) = (Vec::new(), plan.target.engine);
     if plan.source.engine == to || plan.target.archive.is_some() {
-        return notes;
+        return items;
     }
     for key in std::mem::take(&mut table.foreign_keys) {
         let parent = altered.iter().find(|one| references_table(&key, one));
         match parent.and_then(|parent| {
             indexes_and_keys::unsupported_foreign_key_reason(&key, table, parent, to)
         }) {
-            Some(why) => notes.push(indexes_and_keys::omitted_foreign_key_note(
-                &key, table, &why,
-            )),
+            Some(why) => {
+                let note = indexes_and_keys::omitted_foreign_key_note(&key, table, &why);
+                items.push(Item::rejected_foreign_key(&key.name, &table.full_name(), note));
+            }
             None => table.foreign_keys.push(key),
         }
     }
-    notes
+    items
 }
 
-/// Removes the foreign keys that reference one of the given suspended tables. Returns a note for
+/// Removes the foreign keys that reference one of the given suspended tables. Returns an item for
 /// each.
-fn remove_keys_to(table: &mut TablePlan, suspended: &[&TableSchema]) -> Vec<String> {
+fn remove_keys_to(table: &mut TablePlan, suspended: &[&TableSchema]) -> Vec<Item> {
     let is_dangling =
         |key: &mut ForeignKey| suspended.iter().any(|parent| references_table(key, parent));
     let name = table.target.full_name();
-    let to_note = |key: ForeignKey| {
-        format!(
+    let to_item = |key: ForeignKey| {
+        let note = format!(
             "foreign key {} of {name} references {}, which was dropped or is no longer \
              replicated: the foreign key may be missing on the target",
             key.name, key.references_table
-        )
+        );
+        Item::rejected_foreign_key(&key.name, &name, note).implied_if(true)
     };
     table
         .target
         .foreign_keys
         .extract_if(.., is_dangling)
-        .map(to_note)
+        .map(to_item)
         .collect()
 }

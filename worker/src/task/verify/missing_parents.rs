@@ -17,7 +17,7 @@ use common::plan::foreign_keys::ParentSet;
 use common::plan::preflight_result::{Check, CheckScope};
 use common::plan::{Plan, naming};
 use common::protocol::task::TaskResult;
-use common::schema::inventory::{Item, Reason};
+use common::schema::inventory::Item;
 use common::schema::{Engine, ForeignKey, TableSchema, WriteCounters};
 use common::spec::job::{Endpoint, JobPurpose, JobSpec};
 use common::throttle::MonitoredSide;
@@ -324,8 +324,7 @@ impl TargetKey<'_> {
     }
 
     fn to_item(&self, note: String) -> Item {
-        let name = format!("{} on {}", self.key.name, self.table.full_name());
-        Item::omitted_definition("foreign key", name.trim_start(), Reason::Rejected).with_note(note)
+        Item::rejected_foreign_key(&self.key.name, &self.table.full_name(), note).implied_if(true)
     }
 
     /// Returns the request for the job's rows that violate the key.

@@ -13,7 +13,7 @@ use common::protocol::snapshot_task::OutdatedPartitions;
 use common::protocol::task::{ResolveUnit, TaskKind};
 use common::row::batch::RowBatch;
 use common::schema::access_limits::AccessLimits;
-use common::schema::inventory::Notes;
+use common::schema::inventory::{Item, Notes};
 use common::schema::locale::DatabaseLocale;
 use common::schema::object_owners::TargetAccounts;
 use common::schema::{SchemaObject, TableRef, TableSchema};
@@ -124,19 +124,9 @@ pub trait TargetConnector: Send + Sync {
         ))
     }
 
-    /// Returns a note for each foreign key of the table that source rows violate, describing how
-    /// the target handled that key.
-    async fn broken_keys(&self, _: &TablePlan) -> Result<Vec<String>> {
-        Ok(Vec::new())
-    }
-
-    /// Returns [`Self::broken_keys`] for each of `tables`.
-    async fn broken_keys_by_table(&self, tables: &[TablePlan]) -> Result<Vec<Vec<String>>> {
-        let mut notes = Vec::new();
-        for table in tables {
-            notes.push(self.broken_keys(table).await?);
-        }
-        Ok(notes)
+    /// Returns for each of `tables` the foreign keys that the target has not created or not validated.
+    async fn broken_keys(&self, tables: &[TablePlan]) -> Result<Vec<Vec<Item>>> {
+        Ok(vec![Vec::new(); tables.len()])
     }
 
     /// Looks up each of `tables`, which the job does not create, as the parent of a foreign key.

@@ -5,6 +5,7 @@ use common::base::error_code::Code;
 use common::base::fault_injection::Fault;
 use common::base::limits::DDL_DEADLINE_MS;
 use common::plan::TablePlan;
+use common::schema::inventory::Item;
 use common::schema::{PartitionRole, TableRef, TableSchema};
 use connector_base::api::foreign_keys::{KeyOperation, ParentTable};
 use connector_base::shared::fault_injection;
@@ -291,11 +292,11 @@ fn skips_validation(sql: &str) -> bool {
 }
 
 /// Describes each planned foreign key that could not be created or validated. Implements
-/// `TargetConnector::broken_keys_by_table`.
+/// `TargetConnector::broken_keys`.
 pub(crate) async fn describe_broken_keys(
     host: &PgEndpoint,
     tables: &[TablePlan],
-) -> Result<Vec<Vec<String>>> {
+) -> Result<Vec<Vec<Item>>> {
     let mut session = host.open(Role::Target, PgPurpose::Read).await?;
     let is_native = TablePlan::keeps_definition;
     let mut broken = vec![Vec::new(); tables.len()];
@@ -303,7 +304,7 @@ pub(crate) async fn describe_broken_keys(
         let table = tables[key.table].target.full_name();
         let subject = format!("foreign key {} of table {table}", key.name);
         let what = format!("{subject} is violated by rows copied from the source");
-        broken[key.table].push(match key.state {
+        let note = match key.state {
             KeyState::LacksParent => format!(
                 "{subject} was not created, because it references {}, which is not copied",
                 key.references_table
@@ -317,7 +318,9 @@ pub(crate) async fn describe_broken_keys(
                  fixing the rows, run: {}",
                 key.validate
             ),
-        });
+        };
+        let item = Item::rejected_foreign_key(&key.name, &table, note);
+        broken[key.table].push(item.implied_if(key.state != KeyState::Missing));
     }
     Ok(broken)
 }
