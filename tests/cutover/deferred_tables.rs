@@ -241,7 +241,9 @@ async fn inserts_may_omit_versioning_columns_on_another_engine() {
         ROW END, PERIOD FOR SYSTEM_TIME (s, e)) WITH SYSTEM VERSIONING";
     source.exec(&[table, "INSERT INTO a (id) VALUES (1)"]).await;
     let target = lab.database(Kind::Postgres, "period_copy").await;
-    lab.clone(&source, &target, &[]).ok().await;
+    assert_eq!(lab.clone(&source, &target, &[]).run().await.code, 8);
+    let accept = ["--accept=changed-results:a"];
+    lab.clone(&source, &target, &accept).ok().await;
     target.exec(&["INSERT INTO a (id) VALUES (2)"]).await;
     let is_current = target.query_bool("SELECT bool_and(s < e) FROM a").await;
     assert_eq!(is_current, Ok(true));

@@ -183,4 +183,17 @@ async fn another_locale_is_reported_for_a_copy_and_a_restore() {
             );
         }
     }
+    // In Turkish, `lower` keeps `I` and `i` apart.
+    let name = format!("{}_tr", source.name);
+    let create =
+        format!("CREATE DATABASE {name} TEMPLATE template0 LOCALE_PROVIDER icu ICU_LOCALE 'tr'");
+    source.exec(&[create]).await;
+    source
+        .script("CREATE TABLE login (name text); CREATE UNIQUE INDEX ON login (lower(name))")
+        .await;
+    let turkish = source.url.replace(&source.name, &name);
+    let copy = Sterna::new(env.dir.path(), &["clone", &source.url, &turkish]);
+    let refused = copy.run().await;
+    let flag = "add --accept changed-results:login (";
+    assert!(refused.code == 8 && refused.stderr.contains(flag), "{refused}");
 }

@@ -11,6 +11,15 @@ pub struct DatabaseLocale {
     pub settings: BTreeMap<String, String>,
 }
 
+/// Which letters `lower` and `upper` convert in a PostgreSQL locale, and to what.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum CaseRules {
+    Ascii,
+    /// The dotted and the dotless I are different letters.
+    Turkic,
+    Unicode,
+}
+
 impl DatabaseLocale {
     /// Pairs the names of options with a row of their values.
     pub fn from_row(names: &[&str], values: Vec<Option<String>>) -> DatabaseLocale {
@@ -30,6 +39,21 @@ impl DatabaseLocale {
             unlike.map(|(name, value)| format!("{name} '{}'", value.replace('\'', "''"))),
         )
     }
+
+    /// Returns whether the two databases convert the case of letters differently.
+    pub fn converts_case_unlike(&self, other: &DatabaseLocale) -> bool {
+        self.case_rules() != other.case_rules()
+    }
+
+    /// Returns `None` for an engine whose columns have their own rules.
+    fn case_rules(&self) -> Option<CaseRules> {
+        let name = self.settings.get("LOCALE").or(self.settings.get("LC_CTYPE"))?;
+        Some(match name.split(['_', '-']).next() {
+            Some("C" | "POSIX") => CaseRules::Ascii,
+            Some("tr" | "az") => CaseRules::Turkic,
+            _ => CaseRules::Unicode,
+        })
+    }
 }
 
 /// Unifies the spellings of one locale, such as `en_US.UTF-8` and `en_US.utf8`.
@@ -40,5 +64,29 @@ fn normalize(value: &str) -> String {
             .to_lowercase()
             .replace(['-', '_'], "")
             .replace("utf8mb3", "utf8"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_some_locales_convert_case_differently() {
+        let locale = |ctype: &str, provider: Option<&str>| {
+            let values = vec![Some(ctype.to_owned()), provider.map(str::to_owned)];
+            DatabaseLocale::from_row(&["LC_CTYPE", "LOCALE"], values)
+        };
+        let english = locale("en_US.UTF-8", None);
+        for (other, differs) in [
+            (locale("C.UTF-8", None), false),
+            (locale("de_DE.utf8", None), false),
+            (locale("C", Some("sv")), false),
+            (locale("C", None), true),
+            (locale("en_US.UTF-8", Some("C")), true),
+            (locale("tr_TR.UTF-8", None), true),
+        ] {
+            assert_eq!(english.converts_case_unlike(&other), differs, "{other:?}");
+        }
     }
 }

@@ -1,9 +1,10 @@
-//! Warns about the ROW START and ROW END columns of system-versioned tables, which no other engine
-//! maintains, and about generated values that verification may skip.
+//! Finds the ROW START and ROW END columns of system-versioned tables, which no other engine
+//! maintains, and generated values that verification may skip.
 
 use common::base::error_code::Code;
 use common::plan::Plan;
 use common::plan::preflight_result::{Check, CheckScope};
+use common::schema::inventory::{Consequence, Item, Reason};
 use common::schema::{Column, TableSchema};
 use common::spec::job::JobSpec;
 use connector_base::shared::preflight::check_result_builders::format_name_list;
@@ -20,6 +21,11 @@ pub(super) fn check(spec: &JobSpec, tables: &[TableSchema]) -> Option<Check> {
             .any(|sql| sql.contains("PERIOD FOR SYSTEM_TIME"))
     };
     let names = Vec::from_iter(tables.iter().filter(has_period).map(TableSchema::full_name));
+    let items = names.iter().map(|name| {
+        Item::omitted("versioning columns of", name, Reason::NoEquivalent, Consequence::Results)
+            .with_parent(name)
+            .with_note("an UPDATE on the target keeps the values of ROW START and ROW END columns")
+    });
     (!names.is_empty()).then(|| {
         let found = format!(
             "the target does not maintain the ROW START and ROW END columns of {}",
@@ -33,6 +39,7 @@ pub(super) fn check(spec: &JobSpec, tables: &[TableSchema]) -> Option<Check> {
         )
         .means("they get defaults there, but an UPDATE keeps their values, and a cutover needs --no-reverse")
         .fix("-- add a trigger on the target if applications read these columns")
+        .with_items(items)
     })
 }
 

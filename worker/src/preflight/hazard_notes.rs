@@ -22,7 +22,6 @@ const HAZARDS: &[&str] = &[
     "shard-unique-keys",
     "target-only-children",
     "target-only-columns",
-    "versioning-columns",
     "write-stop-account",
 ];
 

@@ -4,18 +4,22 @@
 use common::base::error_code::Code;
 use common::plan::objects::is_other_product;
 use common::plan::preflight_result::{Check, CheckScope};
-use common::schema::EndpointFacts;
+use common::schema::inventory::{Consequence, Item, Reason};
+use common::schema::{EndpointFacts, TableSchema};
 use common::spec::job::JobSpec;
 use connector_base::Connector;
 use connector_base::shared::preflight::check_result_builders::check_not_run;
 
 const NAME: &str = "locale";
+/// The calls as PostgreSQL prints them in a definition.
+const CASE_CALLS: [&str; 4] = ["lower(", "upper(", "initcap(", "casefold("];
 
 /// Returns `None` if the locales are equal, or if one side has none.
 pub(super) async fn check(
     (source, from): (&dyn Connector, &EndpointFacts),
     (target, to): (&dyn Connector, &EndpointFacts),
     spec: &JobSpec,
+    tables: &[TableSchema],
 ) -> Option<Check> {
     let has_parent_job = spec.reload.is_some() || spec.reverse.is_some();
     if has_parent_job || spec.target.is_archive() || is_other_product(from, to) {
@@ -31,6 +35,7 @@ pub(super) async fn check(
     if unlike.iter().all(Vec::is_empty) {
         return None;
     }
+    let changes_case = from.converts_case_unlike(&to);
     let [from, to] = unlike.map(|options| match options.as_slice() {
         [] => "the default".to_owned(),
         options => options.join(" "),
@@ -40,5 +45,33 @@ pub(super) async fn check(
         "text that uses the database's default may sort, compare and change case differently, \
          also in generated columns, indexes and routines",
     );
-    Some(check.fix(format!("-- create the target database with {from}")))
+    let fix = format!("create the target database with {from}");
+    let affected = tables.iter().filter(|table| changes_case && converts_case(table));
+    let items = affected.map(|table| {
+        let note = format!(
+            "the target's locale converts the case of other letters, which changes unique keys or \
+             generated columns: {fix}"
+        );
+        let (name, reason) = (table.full_name(), Reason::NoEquivalent);
+        Item::omitted("case rules of", &name, reason, Consequence::Results)
+            .with_parent(name)
+            .with_note(note)
+    });
+    Some(check.with_items(items).fix(format!("-- {fix}")))
+}
+
+/// Returns whether a unique key or a generated column of `table` depends on the case of letters.
+fn converts_case(table: &TableSchema) -> bool {
+    let unique = || table.indexes.iter().filter(|index| index.unique);
+    let generated = table.columns.iter().filter_map(|column| column.generated.as_ref());
+    let mut expressions = unique()
+        .filter_map(|index| index.native.as_ref())
+        .chain(generated.map(|generated| &generated.expression));
+    let mut keys = unique()
+        .flat_map(|index| &index.columns)
+        .map(|column| &column.name)
+        .chain(&table.primary_key)
+        .filter_map(|name| table.column(name));
+    expressions.any(|sql| CASE_CALLS.iter().any(|call| sql.contains(call)))
+        || keys.any(|column| column.native_type.ends_with("citext"))
 }

@@ -116,7 +116,7 @@ pub async fn run(spec: &JobSpec, secrets: &Secrets, opposite: &[JobUid]) -> Vec<
         let (from, to) = ((&**source, &at_source.facts), (&**target, &at_target.facts));
         checks.extend(overwrite_after_cutover::check(from, to, spec, &tables).await);
         checks.extend(lock_waits::check(from.0, (to.0, to.1.engine), spec).await);
-        checks.extend(locale::check(from, to, spec).await);
+        checks.extend(locale::check(from, to, spec, &tables).await);
         checks.extend(lock_waits::check_index_builds(spec, &checks));
         checks.push(same_database::check(&**source, &**target, spec, &tables).await);
         checks.extend(direction::check(from.0, to.0, spec, &tables, opposite).await);
@@ -292,7 +292,7 @@ pub async fn before_job(
     checks.extend(at_target);
     checks.extend(host_checks);
     checks.extend(exposure);
-    checks.extend(locale::check((source, from), (target, to), spec).await);
+    checks.extend(locale::check((source, from), (target, to), spec, tables).await);
     checks.extend(generated_columns::check(spec, tables));
     checks.extend(access_control::check(source, target, (from.engine, to.engine), spec).await);
     checks.extend(overwrite_after_cutover::check((source, from), (target, to), spec, tables).await);
