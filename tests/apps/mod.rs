@@ -2,22 +2,22 @@
 //! results on the source and the target. Three workloads are recorded from frameworks; two are
 //! modeled on the definitions of Gitea and Nextcloud.
 //!
-//! Between servers of the same kind, the whole schema is copied. Otherwise, rows are copied both
-//! into tables created by the application's own migrations and into tables created by Sterna. All
-//! applications share one database, because starting and finishing a job takes longer than copying
-//! their rows.
+//! Between engines, rows are copied both into tables created by the application's own migrations and
+//! into tables created by Sterna. All applications share one database, because starting and finishing
+//! a job takes longer than copying their rows.
 
 pub(crate) mod app_session;
+mod documented_accounts;
 mod gitea;
 mod live;
 mod nextcloud;
 mod recorded_frameworks;
+mod within_one_engine;
 
 use Kind::{Mariadb, Mysql9, Postgres, Sqlite};
 use test_support::test_env::{Database, Kind, TestEnv};
 
 use self::app_session::{AppSession, StatementOutcome};
-use crate::backup::restore::round_trip::local_archive;
 
 /// One statement in the PostgreSQL, MySQL and SQLite dialects, in that order.
 type SqlByDialect = [&'static str; 3];
@@ -93,6 +93,16 @@ async fn create_app_database(lab: &TestEnv, kind: Kind, name: &str) -> Database 
     database
 }
 
+/// Creates a database with the tables and the initial rows of all five applications.
+async fn create_source(lab: &TestEnv, kind: Kind) -> Database {
+    let source = create_app_database(lab, kind, "src").await;
+    recorded_frameworks::run_section("rows", &source).await;
+    for app in APPS {
+        source.exec(app.rows).await;
+    }
+    source
+}
+
 async fn assert_all_apps_work(at: &Database, title: &str) {
     recorded_frameworks::assert_recorded_steps(at, &[], title).await;
     for app in APPS {
@@ -106,26 +116,11 @@ async fn moves(from: Kind, targets: &[Kind]) {
     let Some(lab) = TestEnv::new(&[&[from], targets].concat()).await else {
         return;
     };
-    let source = create_app_database(&lab, from, "src").await;
-    recorded_frameworks::run_section("rows", &source).await;
-    for app in APPS {
-        source.exec(app.rows).await;
-    }
+    let source = create_source(&lab, from).await;
     for &to in targets {
         let title = format!("{from:?} to {to:?}");
         let created = lab.database(to, "made").await;
         lab.copy(&source, &created, cast_args(from, to)).await;
-        if to == from {
-            assert_all_apps_work(&created, &title).await;
-            let (archive, restored) = (
-                local_archive(&lab, from),
-                lab.database(to, "restored").await,
-            );
-            lab.clone(&source, &archive, &[]).ok().await;
-            lab.copy(&archive, &restored, &[]).await;
-            assert_all_apps_work(&restored, &format!("{title}, through an archive")).await;
-            continue;
-        }
         let created_title = format!("{title}, tables made");
         recorded_frameworks::assert_recorded_steps(
             &created,
@@ -205,10 +200,10 @@ macro_rules! moves {
 
 // Pairs that need MySQL 9 are separate tests, so that the others can run without it.
 moves! {
-    from_postgres: Postgres, [Postgres, Mariadb, Sqlite];
-    from_mariadb: Mariadb, [Postgres, Mariadb, Sqlite];
-    from_sqlite: Sqlite, [Postgres, Mariadb, Sqlite];
-    from_mysql9: Mysql9, [Postgres, Mariadb, Mysql9, Sqlite];
+    from_postgres: Postgres, [Mariadb, Sqlite];
+    from_mariadb: Mariadb, [Postgres, Sqlite];
+    from_sqlite: Sqlite, [Postgres, Mariadb];
+    from_mysql9: Mysql9, [Postgres, Mariadb, Sqlite];
     postgres_to_mysql9: Postgres, [Mysql9];
     mariadb_to_mysql9: Mariadb, [Mysql9];
     sqlite_to_mysql9: Sqlite, [Mysql9];

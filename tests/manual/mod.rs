@@ -2,5 +2,5 @@
 
 mod guide_examples;
 mod mysql_grants;
-mod page;
+pub(crate) mod page;
 mod tutorial;

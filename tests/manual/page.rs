@@ -21,6 +21,13 @@ impl ManualPage {
         self
     }
 
+    /// Drops everything before `heading`.
+    pub fn after(mut self, heading: &str) -> ManualPage {
+        let start = self.text.find(heading).expect(heading);
+        self.text.drain(..start);
+        self
+    }
+
     /// Replaces every occurrence of `example`. Panics if there is none.
     pub fn replace(&mut self, example: &str, actual: &str) {
         assert!(self.text.contains(example), "{} lacks {example}", self.path);

@@ -1,5 +1,5 @@
 //! Migrates real applications to PostgreSQL and back. `migrate.py` runs and judges each migration;
-//! these tests provide its databases.
+//! these tests provide its databases. Each application is also copied within both of its engines.
 
 use std::path::Path;
 use std::time::Duration;
@@ -8,6 +8,8 @@ use test_support::network::ports::free_port;
 use test_support::processes::sterna_command::Sterna;
 use test_support::skip::report_skip;
 use test_support::test_env::{Kind, TestEnv};
+
+use super::documented_accounts::clone_and_restore;
 
 const DEADLINE: Duration = Duration::from_secs(2000);
 
@@ -35,6 +37,23 @@ async fn migrate(application: &str, from: Kind) {
         let driver = Sterna::shell(lab.dir.path(), &script).spawn();
         driver.finish(DEADLINE).await.expect_ok();
     }
+    for kind in [from, Kind::Postgres] {
+        copy_installation(&lab, kind, &format!("{installed}/databases/{application}")).await;
+    }
+}
+
+/// Copies the database that an application's installer created, and that `migrate.py` has cached.
+async fn copy_installation(lab: &TestEnv, kind: Kind, cache: &str) {
+    let source = lab.database(kind, "installed").await;
+    let (engine, _) = source.url.split_once(':').expect("a URL");
+    let cached = format!("{cache}.{engine}");
+    if kind == Kind::Sqlite {
+        std::fs::copy(&cached, &source.name).expect(&cached);
+    } else {
+        let dump = std::fs::read_to_string(&cached).expect(&cached);
+        source.script(&dump).await;
+    }
+    clone_and_restore(lab, &source).await;
 }
 
 macro_rules! migrations {

@@ -4,7 +4,7 @@
 
 pub(crate) mod chinook_fixture;
 pub(crate) mod edge_case_databases;
-mod sakila_fixture;
+pub(crate) mod sakila_fixture;
 
 use Kind::{Mariadb, Mysql9, Postgres, Sqlite};
 use test_support::oracle::row_diff::{self, CompareMode};
