@@ -344,8 +344,10 @@ fn examples_of_the_extra_features_pass() {
         "postgres postgres restore restore-beside",
         "postgres postgres follow mask-rule masked-key verify reload",
         "mariadb sqlite copy mask-rule masked-key",
-        "postgres postgres restore superuser definer-function",
-        "mariadb mariadb copy superuser scheduled-event",
+        "postgres postgres restore superuser definer-function existing-roles masked-key counters",
+        "mariadb mariadb copy superuser recreate scheduled-event counters",
+        "mariadb mariadb restore superuser scheduled-event existing-roles masked-key counters backup",
+        "postgres postgres copy superuser definer-function counters",
     ];
     // These failovers lose no commit, so replication must accept the new server.
     assert_examples_pass(&outlines, |passed| {

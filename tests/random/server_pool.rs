@@ -183,7 +183,8 @@ impl Server {
                 for name in names.split_whitespace() {
                     drop_postgres(&self.database(name), &self.database("postgres")).await;
                 }
-                let roles = "DROP ROLE IF EXISTS reader, dba_analyst, dba_anon";
+                let roles = "DROP ROLE IF EXISTS reader, dba_analyst, dba_anon, dba_api, \
+                    dba_clerk, dba_payroll";
                 server.try_sql("postgres", roles).is_ok()
             }
         };
@@ -250,7 +251,8 @@ async fn empty_mysql(server: &Database) -> bool {
     for name in conn.query::<String, _>(names).await.unwrap_or_default() {
         script.push(format!("DROP DATABASE `{name}`"));
     }
-    script.push("DROP USER IF EXISTS reader, dba_analyst".to_owned());
+    script.push("DROP USER IF EXISTS reader, dba_analyst, dba_clerk".to_owned());
+    script.push("DROP ROLE IF EXISTS dba_payroll".to_owned());
     // `--grants` copies these accounts with only their privileges on the database, after which they
     // would count as provisioned.
     script.push("DROP USER IF EXISTS job_reader, job_source, job_target, job_cutover".to_owned());

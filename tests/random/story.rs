@@ -80,7 +80,8 @@ pub enum Setup {
     RowFilter,
     RenameRule,
     MaskRule,
-    /// A further mask must reach other tables along foreign keys and inheritance.
+    /// A further mask must reach other tables along foreign keys and inheritance. In a story with only
+    /// backups, the restores apply it.
     MaskedKey,
     /// A cast applies to one further table.
     CastRule,
@@ -131,6 +132,10 @@ pub enum Setup {
     DefinerFunction,
     /// The source has an enabled event, which must not run in a copy.
     ScheduledEvent,
+    /// A restore with `--grants` finds the source's roles on its server, with less access.
+    ExistingRoles,
+    /// Counters are ahead of their rows or behind them. A plain copy is followed by a repair.
+    Counters,
     /// Two tables draw their keys from one sequence.
     SharedSequence,
     /// A table has JSON documents with decimal numbers. On SQLite, its column has the type `TEXT`.

@@ -76,10 +76,12 @@ pub const EXTRA_SETUPS: &[(Setup, u64, &str)] = &[
     (Setup::SharedSequence, 35, "from-postgres|from-mariadb same-engine !append !truncate"),
     (Setup::JsonDocuments, 25, ""),
     (Setup::WriteAfterRestore, 60, "restore|backup !cutover"),
-    (Setup::MaskedKey, 80, "mask-rule !append !truncate !backup !cutover !adopt"),
+    (Setup::MaskedKey, 60, "mask-rule|restore !backup|restore !from-sqlite|!to-sqlite !append !truncate !cutover !adopt"),
     (Setup::RestoreBeside, 50, "restore from-postgres same-engine !stock-source !standby-source"),
     (Setup::DefinerFunction, 50, "superuser from-postgres same-engine !cutover"),
     (Setup::ScheduledEvent, 50, "copy|restore superuser from-mariadb to-mariadb"),
+    (Setup::ExistingRoles, 60, "restore superuser same-engine !from-sqlite"),
+    (Setup::Counters, 40, "!append !one-database-group"),
 ];
 
 const DROPS: &str = "apply|restore !append !truncate !adopt";

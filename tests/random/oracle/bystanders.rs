@@ -73,12 +73,29 @@ impl Bystander {
     }
 }
 
+/// The set-ups that apply to every server that receives a copy, including those of restores.
+const SERVER_SETUPS: [Setup; 3] = [
+    Setup::DefinerFunction,
+    Setup::ScheduledEvent,
+    Setup::ExistingRoles,
+];
+
+/// Returns the bystanders that exist on the server of a restore before it starts.
+pub fn of_restore(story: &Story) -> Vec<Bystander> {
+    let mut all = of_story(story);
+    all.retain(|bystander| {
+        bystander.side == Side::Target && SERVER_SETUPS.contains(&bystander.setup)
+    });
+    all
+}
+
 /// Returns the bystanders of a story, in the order of their creation.
 pub fn of_story(story: &Story) -> Vec<Bystander> {
     let mut all = Vec::new();
     for &setup in &story.setup {
         let needs_copy = match setup {
-            Setup::DefaultPrivileges | Setup::DefinerFunction | Setup::ScheduledEvent => false,
+            Setup::DefaultPrivileges => false,
+            _ if SERVER_SETUPS.contains(&setup) => false,
             Setup::TargetChild => true,
             _ => !story.keeps_target_tables(),
         };
@@ -148,6 +165,30 @@ const PAUSED_EVENT: [&str; 4] = [
     "DROP EVENT IF EXISTS dba_tick",
 ];
 
+/// An account and a role. On the source, the account is a member and has further rights. On another
+/// server it has none of them, and a restore must not give it any.
+fn existing_roles(kind: Kind, side: Side) -> Scripts {
+    let mut create = "CREATE ROLE dba_payroll; CREATE USER dba_clerk;".to_owned();
+    let rights = match kind {
+        Kind::Postgres => {
+            "pg_roles WHERE rolname = 'dba_clerk' \
+             AND (rolbypassrls OR pg_has_role(oid, 'dba_payroll', 'MEMBER'))"
+        }
+        Kind::Mariadb => "mysql.roles_mapping WHERE user = 'dba_clerk'",
+        _ => "mysql.role_edges WHERE to_user = 'dba_clerk'",
+    };
+    let probe = if side == Side::Source {
+        create += "GRANT SELECT ON customer TO dba_payroll; GRANT dba_payroll TO dba_clerk;";
+        if kind == Kind::Postgres {
+            create += "ALTER ROLE dba_clerk BYPASSRLS";
+        }
+        format!("SELECT COUNT(*) FROM {rights}")
+    } else {
+        format!("SELECT 1 - COUNT(*) FROM {rights}")
+    };
+    [create, probe, String::new(), String::new()]
+}
+
 fn on_source(story: &Story, setup: Setup) -> Option<Scripts> {
     Some(match setup {
         Setup::RowFilter => other_tenant(2),
@@ -171,6 +212,7 @@ fn on_source(story: &Story, setup: Setup) -> Option<Scripts> {
             "DROP EVENT dba_tick",
         ]
         .map(String::from),
+        Setup::ExistingRoles => existing_roles(story.from, Side::Source),
         Setup::ExcludedParent => parent_table("dba_region"),
         Setup::ExternalParent => {
             let mut scripts = parent_table("dba_crm.dba_region");
@@ -190,6 +232,7 @@ fn on_target(story: &Story, setup: Setup) -> Option<Scripts> {
     };
     let scripts = match setup {
         Setup::TargetRows => return Some(other_tenant(3)),
+        Setup::ExistingRoles => return Some(existing_roles(kind, Side::Target)),
         Setup::TargetPublication => PUBLICATION,
         Setup::DefaultPrivileges => ANONYMOUS_ROLE,
         Setup::DefinerFunction => FUNCTION_OWNER,

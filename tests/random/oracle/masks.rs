@@ -10,7 +10,7 @@ pub const RULE: &str =
     "column = [{ name = 'mail', mask = { hash = { salt = { env = 'MASK_SALT' } } } }]\n";
 
 /// The tables on a source of this kind, with those that reference others first.
-fn tables(kind: Kind) -> &'static [&'static str] {
+pub fn tables(kind: Kind) -> &'static [&'static str] {
     let all = &["former_subscriber", "bounce", "mailbox", "subscriber"];
     &all[usize::from(kind != Kind::Postgres)..]
 }
@@ -50,8 +50,7 @@ pub async fn write(source: &Database, id: usize) {
         .await;
 }
 
-/// Checks that the target has no address and that its keys still join. Then drops the tables, because
-/// their dumps differ by design.
+/// Checks that the target has no address and that its keys still join.
 pub async fn check([source, target]: [&Database; 2]) -> Checked {
     for table in tables(source.kind) {
         let column = match *table {
@@ -73,12 +72,5 @@ pub async fn check([source, target]: [&Database; 2]) -> Checked {
     if found != Ok(Vec::new()) {
         return Oracle::Application.reject("masked keys do not join", format!("{found:?}"));
     }
-    let drops = Vec::from_iter(
-        tables(source.kind)
-            .iter()
-            .map(|table| format!("DROP TABLE {table}")),
-    );
-    source.exec(&drops).await;
-    target.exec(&drops).await;
     Ok(())
 }

@@ -5,6 +5,7 @@ pub mod application;
 pub mod application_model;
 pub mod behavior;
 pub mod bystanders;
+pub mod counters;
 pub mod dumps;
 pub mod masks;
 pub mod optional_tables;

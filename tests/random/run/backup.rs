@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::time::{Duration, SystemTime};
 
-use test_support::test_env::Kind;
+use test_support::test_env::{Database, Kind};
 use test_support::wait::pause;
 
 use super::Run;
@@ -12,7 +12,9 @@ use super::verdict::Comparison;
 use crate::oracle::application::last_transaction;
 use crate::oracle::dumps::Dump;
 use crate::oracle::report_notes::reported_copy_time;
-use crate::oracle::{Checked, Oracle, application_model, optional_tables, query};
+use crate::oracle::{
+    Checked, Oracle, application_model, bystanders, counters, masks, optional_tables, query,
+};
 use crate::site::{Side, Site};
 use crate::story::{Event, Setup, satisfies};
 
@@ -202,15 +204,49 @@ impl Run<'_> {
         comparison.judge("original ", &output, false).map(drop)
     }
 
+    /// Prepares what a restore must not harm on its server, and gives `job` the story's options.
+    async fn prepare_restore(&self, job: &mut Job<'_>, target: &Database) -> Checked {
+        for bystander in bystanders::of_restore(self.story) {
+            bystander.create(target).await?;
+        }
+        if self.story.has(Setup::ExistingRoles) {
+            job.options.push("--grants".to_owned());
+        }
+        if self.story.has(Setup::Counters) {
+            counters::create_on_target(target).await;
+            job.options.push("--target-mode=recreate".to_owned());
+        }
+        if self.story.has(Setup::MaskedKey) {
+            job.use_job_file("", "");
+        }
+        Ok(())
+    }
+
+    /// Requires that a restore has exposed nothing, started nothing and reset no counter.
+    async fn check_restore_is_harmless(&self, target: &Database) -> Checked {
+        for bystander in bystanders::of_restore(self.story) {
+            bystander.check(target).await?;
+        }
+        if self.story.has(Setup::MaskedKey) {
+            masks::check([self.sites.database(Side::Source), target]).await?;
+        }
+        if self.story.has(Setup::Counters) {
+            counters::check(target, true).await?;
+        }
+        Ok(())
+    }
+
     async fn restore(&mut self, name: &str, url: &str, expected: &SourceState) -> Checked {
         let dir = self.dir.join(name);
         std::fs::create_dir(&dir).expect("writable");
         let site = Site::open(self.story, Side::Target, &dir.join("restored.db")).await;
         let mut job = Job::new(self.story, &dir, [url, &site.url]);
         let judged = async {
+            Box::pin(self.prepare_restore(&mut job, &site.database)).await?;
             let output = job
                 .run_to_end([self.sites.database(Side::Source), &site.database])
                 .await?;
+            Box::pin(self.check_restore_is_harmless(&site.database)).await?;
             let writer = self.application.suspend().await;
             writer.check(&site.database, expected.transactions).await?;
             // Restored tables use InnoDB.
@@ -226,7 +262,8 @@ impl Run<'_> {
             }
             let mut comparison = Comparison::new(&expected.dump, &restored, &job);
             comparison.ignore_json_notation(self.story);
-            // The restore has no `--grants`, and omits keys to absent databases.
+            comparison.ignore_counters_and_masks(self.story);
+            // Most restores have no `--grants`, and all omit keys to absent databases.
             comparison.ignore_definitions(&["GRANT ", "dba_crm"]);
             if let Some(period) = &expected.copy_period
                 && !reported_copy_time(&output, RECOPIED_TABLE)

@@ -136,10 +136,7 @@ impl<'a> Job<'a> {
         if !story.has_rules() && keys.is_empty() && !story.has(Setup::CheckedHook) {
             return self;
         }
-        let [source, target] = &self.endpoints;
-        let mut file = format!(
-            "name = 'shop'\n{keys}[source]\nurl = '{source}'\n[target]\nurl = '{target}'\n"
-        );
+        let mut file = String::new();
         if story.has(Setup::CheckedHook) {
             std::fs::write(self.dir.join("hook"), HOOK).expect("writable");
             file.push_str("[cutover]\nswitch.exec = ['sh', 'hook']\n");
@@ -164,16 +161,23 @@ impl<'a> Job<'a> {
                 .filter(|rule| story.has(rule.0))
                 .map(|rule| rule.1),
         );
-        if story.has(Setup::MaskedKey) {
-            file += &format!(
-                "[[table]]\nname = '{}subscriber'\n{}",
-                story.table_prefix(),
-                masks::RULE
-            );
+        self.use_job_file(&keys, &file);
+        self
+    }
+
+    /// Moves the URLs into a job file with these top-level keys and sections, and the mask of
+    /// [`Setup::MaskedKey`].
+    pub fn use_job_file(&mut self, keys: &str, sections: &str) {
+        let [source, target] = &self.endpoints;
+        let mut file = format!(
+            "name = 'shop'\n{keys}[source]\nurl = '{source}'\n[target]\nurl = '{target}'\n{sections}"
+        );
+        if self.story.has(Setup::MaskedKey) {
+            let (prefix, rule) = (self.story.table_prefix(), masks::RULE);
+            file += &format!("[[table]]\nname = '{prefix}subscriber'\n{rule}");
         }
         std::fs::write(self.dir.join("job.toml"), file).expect("writable");
         self.endpoints = ["-f", "job.toml"].map(String::from);
-        self
     }
 
     /// Requires that the hook, if there is one, was last checked and then called for `side`.

@@ -24,8 +24,7 @@ use self::script_executor::ScriptExecutor;
 use crate::oracle::application::Application;
 use crate::oracle::application_model::{self, Shop};
 use crate::oracle::bystanders::{self, Bystander};
-use crate::oracle::masks;
-use crate::oracle::{Checked, behavior};
+use crate::oracle::{Checked, behavior, counters, masks};
 use crate::site::{Side, Site};
 use crate::story::{Event, Mode, Setup, Stage, Step, Story, label};
 
@@ -163,6 +162,12 @@ async fn create_tables(story: &Story, source: &Database, target: &Database) -> S
             sql.push("INSERT INTO customer (id, code, balance) VALUES (-1, -1, 0)".to_owned());
         }
         target.exec(&sql).await;
+        if story.has(Setup::Counters) {
+            Box::pin(counters::create_on_target(target)).await;
+        }
+    }
+    if story.has(Setup::Counters) {
+        Box::pin(counters::create_on_source(source)).await;
     }
     Box::pin(behavior::create(story, source, target)).await;
     if story.has(Setup::MaskedKey) {

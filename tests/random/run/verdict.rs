@@ -9,7 +9,9 @@ use super::job::Job;
 use crate::oracle::application::last_transaction;
 use crate::oracle::dumps::{Dump, DumpDifferences};
 use crate::oracle::report_notes::{mentions_object, unmigrated_object_names};
-use crate::oracle::{Checked, Oracle, application_model, behavior, masks, optional_tables, query};
+use crate::oracle::{
+    Checked, Oracle, application_model, behavior, counters, masks, optional_tables, query,
+};
 use crate::site::Side;
 use crate::story::{Deployment, Event, Mode, Setup, Story};
 
@@ -40,6 +42,18 @@ impl Comparison {
         self.found.rows.retain(|line| !line.contains("sterna"));
     }
 
+    /// Ignores the tables whose counters and masks differ by design. Their own oracles check them.
+    pub fn ignore_counters_and_masks(&mut self, story: &Story) {
+        let mut names = Vec::from_iter(story.has(Setup::Counters).then_some(counters::PREFIX));
+        if story.has(Setup::MaskedKey) {
+            names.extend(masks::tables(story.from));
+        }
+        self.ignore_definitions(&names);
+        self.found
+            .rows
+            .retain(|line| !names.iter().any(|name| line.contains(name)));
+    }
+
     /// Ignores the JSON documents if MySQL holds them, because it prints a decimal as 1.50 and loads
     /// that text as 1.5. The application checks their values.
     pub fn ignore_json_notation(&mut self, story: &Story) {
@@ -56,7 +70,6 @@ impl Comparison {
             &application_model::TABLES[..],
             &optional_tables::TABLES[..],
             &["coupon", "dba_region", "price", "offer", "booking"],
-            &["subscriber", "former_subscriber", "mailbox", "bounce"],
         ]
         .concat();
         self.found
@@ -73,6 +86,7 @@ impl Comparison {
     /// Ignores what the story's features leave different on the two sides of a migration.
     fn ignore_for_story(&mut self, story: &Story) {
         self.ignore_json_notation(story);
+        self.ignore_counters_and_masks(story);
         if story.has_event(Event::Backup) || story.has_event(Event::Adopt) {
             self.ignore_sterna_objects();
         }
@@ -152,20 +166,7 @@ impl Run<'_> {
         }
         self.check_application(may_be_behind).await?;
         self.check_bystanders().await?;
-        if story.has(Setup::Conversions) {
-            Box::pin(behavior::check_conversions(
-                self.sites.databases(),
-                may_be_behind,
-            ))
-            .await?;
-        }
-        if story.has(Setup::MaskedKey) {
-            Box::pin(masks::check(self.sites.databases())).await?;
-        }
-        if story.has(Setup::OwnObjects) {
-            let target = self.sites.database(Side::Target);
-            Box::pin(behavior::check_own_objects(target, self.has_switched())).await?;
-        }
+        Box::pin(self.check_features(may_be_behind)).await?;
         Box::pin(self.remove_expected_differences(output)).await?;
         let target = self.sites.database(Side::Target);
         let target = Dump::take(target, story.from, &self.dir.join("target.dump")).await;
@@ -201,6 +202,38 @@ impl Run<'_> {
         let inconclusive = comparison.judge("", output, story.mode == Mode::Apply)?;
         self.passed.inconclusive = self.passed.inconclusive.or(inconclusive);
         Ok(())
+    }
+
+    /// Applies the oracles of the set-ups that have one.
+    async fn check_features(&mut self, may_be_behind: bool) -> Checked {
+        let (story, databases) = (self.story, self.sites.databases());
+        if story.has(Setup::Conversions) {
+            Box::pin(behavior::check_conversions(databases, may_be_behind)).await?;
+        }
+        if story.has(Setup::MaskedKey) {
+            Box::pin(masks::check(databases)).await?;
+        }
+        if story.has(Setup::OwnObjects) {
+            let target = self.sites.database(Side::Target);
+            Box::pin(behavior::check_own_objects(target, self.has_switched())).await?;
+        }
+        if story.has(Setup::Counters) {
+            Box::pin(self.check_counters()).await?;
+        }
+        Ok(())
+    }
+
+    /// Checks the target's counters. After a plain copy, checks them again after a repair.
+    async fn check_counters(&mut self) -> Checked {
+        let had_tables = self.story.has_any(&[Setup::Recreate, Setup::Truncate]);
+        counters::check(self.sites.database(Side::Target), had_tables).await?;
+        if self.story.mode != Mode::Copy {
+            return Ok(());
+        }
+        counters::sell_more(self.sites.database(Side::Source)).await;
+        self.sites.site(Side::Source).catch_up_standby().await;
+        self.job.verify_and_repair(counters::SOLD, &[]).await?;
+        counters::check_repaired(self.sites.database(Side::Target)).await
     }
 
     pub(super) async fn check_application(&self, may_be_behind: bool) -> Checked {
