@@ -4,6 +4,8 @@
 //! such a comparison are replaced with byte strings that sort like their numbers. `int`, `uint` and
 //! `string` also receive the column's own digits. Arithmetic still uses doubles.
 
+use std::collections::BTreeSet;
+
 use cel::common::ast::{Expr, IdedExpr, LiteralValue, operators};
 use cel::common::functions::Function;
 use cel::common::types::{CelBytes, CelDouble, CelInt, CelString, CelUInt, DYN_TYPE};
@@ -37,7 +39,7 @@ pub(super) fn register(env: &mut Env) {
 }
 
 /// Rewrites `node`, which is part of the expression `text`, and adds the columns whose digits it now
-/// reads to `used`. Fails if a compared literal has lost digits in the parser.
+/// reads to `used`. Fails if the parser has made two different literals equal.
 pub(super) fn rewrite(
     node: &mut IdedExpr,
     (text, table): (&str, &TableSchema),
@@ -84,13 +86,9 @@ pub(super) fn rewrite(
     if !(has_decimal || (has_integer && has_double)) || function == "string" {
         return Ok(());
     }
-    if has_double && let Some(number) = rounded_literal(text) {
-        return Err(format!(
-            "{number} has too many digits for a double; write it as an integer or a string"
-        ));
-    }
     for operand in operands {
         let key = match &operand.expr {
+            Expr::Literal(LiteralValue::Double(double)) => written_key(text, *double.inner())?,
             Expr::Literal(literal) => sort_key_of(literal.to_val().as_ref()),
             _ => None,
         };
@@ -103,14 +101,21 @@ pub(super) fn rewrite(
     Ok(())
 }
 
-/// Returns an unquoted number in `text` that differs from the double nearest to it.
-fn rounded_literal(text: &str) -> Option<&str> {
-    let mut words = text.split(|c: char| !c.is_ascii_alphanumeric() && !"._'\"".contains(c));
-    words.find(|word| {
-        let double = word.parse::<f64>().ok().filter(|_| word.contains('.'));
-        { double.zip(sort_key(word)) }
-            .is_some_and(|(double, key)| sort_key(&double.to_string()) != Some(key))
-    })
+/// Returns the sort key of the literal in `text` that the parser has rounded to `double`.
+fn written_key(text: &str, double: f64) -> Result<Option<Vec<u8>>, String> {
+    let sign = if double < 0.0 { "-" } else { "" };
+    let shortest = || sort_key(&double.to_string());
+    let words = text.split(|c: char| !c.is_ascii_alphanumeric() && !"._'\"".contains(c));
+    let literals =
+        words.filter(|word| word.contains(['.', 'e', 'E']) && word.parse() == Ok(double.abs()));
+    let keys = literals.map(|word| sort_key(&format!("{sign}{word}")).or_else(shortest));
+    let mut keys = BTreeSet::from_iter(keys);
+    if keys.len() > 1 {
+        return Err(format!(
+            "several numbers are rounded to {double}; write them as integers or strings"
+        ));
+    }
+    Ok(keys.pop_first().unwrap_or_else(shortest))
 }
 
 /// Returns the text of a decimal without the trailing zeros of its fraction.
@@ -238,6 +243,13 @@ mod tests {
                 Some("-1.55"),
                 Some(true),
             ),
+            (
+                "n == 1000000000000000007.0 && i == 1000000000000000007.00",
+                long,
+                Some(true),
+            ),
+            ("n < -0.1", Some("-0.10000000000000000001"), Some(true)),
+            ("n > -0.10000000000000000001", Some("-0.1"), Some(true)),
             ("n == -0.0 && n > -0.01", Some("0"), Some(true)),
             ("n < -1e300", Some("-Infinity"), Some(true)),
             ("n == 1", Some("NaN"), Some(false)),
@@ -249,8 +261,8 @@ mod tests {
             assert_eq!(result.ok(), expected.map(Value::Bool), "{filter}");
         }
         for filter in [
-            "n == 1000000000000000007.0",
-            "i == 1000000000000000007.0",
+            "n in [1000000000000000007.0, 1000000000000000008.0]",
+            "i > 1e18 && i < 1000000000000000007.0",
             "n > 'a'",
         ] {
             assert!(Expression::compile(filter, &table).is_err(), "{filter}");
