@@ -101,7 +101,10 @@ impl PlanningInput {
             job: id,
             inspection: state.unplanned_inspection(id)?,
             seed,
-            spec: job.spec.clone(),
+            spec: JobSpec {
+                hides_as_stated: state.hides_as_stated(job),
+                ..job.spec.clone()
+            },
             catalog: catalog.clone(),
             pages: state.catalog_pages(id).cloned().collect(),
             parent: parent_plan(state, job).cloned(),

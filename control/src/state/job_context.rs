@@ -4,7 +4,7 @@ use super::{Job, Phase, State};
 use common::base::id::TableNo;
 use common::plan::Plan;
 use common::protocol::job_context::JobContext;
-use common::spec::job::{Endpoint, JobSpec};
+use common::spec::job::{Endpoint, JobPurpose, JobSpec};
 
 impl State {
     fn starting_members(&self, job: &Job) -> Vec<(Endpoint, Endpoint)> {
@@ -38,6 +38,21 @@ impl State {
         }
     }
 
+    /// Returns [`JobSpec::hides_as_stated`] for `job`. A reload or a verification follows the job that
+    /// it serves.
+    pub(crate) fn hides_as_stated(&self, job: &Job) -> bool {
+        let served = match (&job.spec.reload, &job.spec.purpose) {
+            (Some(reload), _) => self.job(reload.of),
+            (None, JobPurpose::Verify(options)) => {
+                let mut jobs = self.jobs.values();
+                jobs.find(|other| options.following.as_ref() == Some(&other.uid))
+            }
+            _ => Some(job),
+        };
+        let plan = served.and_then(|served| served.plan.as_ref());
+        plan.is_some_and(|plan| !plan.strategy.gates_every_harm)
+    }
+
     /// Returns what the workers of `job` need, with only the header of its plan.
     pub fn job_context(&self, job: &Job) -> JobContext {
         let opposite = self.jobs.values().filter(|other| {
@@ -58,6 +73,7 @@ impl State {
             spec: JobSpec {
                 overrides: job.rewrite_overrides(),
                 merged_sources: self.merged_sources(job),
+                hides_as_stated: self.hides_as_stated(job),
                 ..job.spec.redacted()
             },
             plan: job.plan.as_deref().map(Plan::header),

@@ -20,8 +20,7 @@ impl JobSpec {
         engine: Engine,
         tables: impl IntoIterator<Item = &'a TableSchema>,
     ) -> Vec<InheritedRule> {
-        // The rules of reverse replication are derived from a plan, and hide nothing from a user.
-        if self.reverse.is_some() || self.tables_with_hidden_data().is_empty() {
+        if !self.hides_related_data() || self.tables_with_hidden_data().is_empty() {
             return Vec::new();
         }
         let tables = Vec::from_iter(tables);
@@ -75,7 +74,7 @@ impl JobSpec {
 
     /// Returns an item for each inheritance child whose own filter replaces that of an ancestor.
     pub fn overridden_filters(&self, engine: Engine, tables: &[TableSchema]) -> Vec<Item> {
-        if !self.has_filters() {
+        if !self.hides_related_data() || !self.has_filters() {
             return Vec::new();
         }
         let (hierarchy, stated) = (TableHierarchy::new(engine, tables), self.rules_by_table());
@@ -238,6 +237,11 @@ mod tests {
                 let rule = serde_json::from_value::<Option<ColumnRule>>(rule.clone());
                 spec.rule_mut(name).columns.extend(rule.expect("a rule"));
             }
+            let older = JobSpec {
+                hides_as_stated: true,
+                ..spec.clone()
+            };
+            assert!(older.inherited_rules(Engine::Sqlite, &tables).is_empty());
             let spec = spec.with_inherited_rules(Engine::Sqlite, &tables);
             let rule =
                 |at: usize| json!(spec.rule_of(&tables[at]).and_then(|rule| rule.of("mail")));

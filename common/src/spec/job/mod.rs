@@ -306,7 +306,7 @@ pub struct JobSpec {
     /// Also migrate the accounts that have privileges on the source database.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub grants: bool,
-    /// Start the copied events and pg_cron jobs when a one-time copy or a restore completes.
+    /// Start the copied events and pg_cron jobs on completion, even if the source stays in use.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub start_scheduled_jobs: bool,
     /// The handling of writes to the source while the job runs.
@@ -365,6 +365,9 @@ pub struct JobSpec {
     /// Whether the include patterns changed after planning. The coordinator sets it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_added_tables: bool,
+    /// Whether rules and exclusions reach only the tables that they name, as in Sterna 0.2.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub hides_as_stated: bool,
     /// Set on the internal jobs that reload tables. Users cannot submit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reload: Option<ReloadSpec>,
@@ -480,6 +483,7 @@ impl JobSpec {
             spool: spools(),
             notify: None,
             has_added_tables: false,
+            hides_as_stated: false,
             reload: None,
             reverse: None,
             overrides: RewriteOverrides::default(),
@@ -532,10 +536,20 @@ impl JobSpec {
             )
     }
 
-    /// Returns whether the target runs the scheduled jobs once the job has completed. Only a live job
-    /// hands the source's role to the target; any other copy exists beside its source.
+    /// Returns whether the target runs the scheduled jobs once the job has completed without a cutover.
+    /// Only a live job for all of the data hands the source's role to the target; any other copy exists
+    /// beside its source.
     pub fn starts_scheduled_jobs(&self) -> bool {
-        self.start_scheduled_jobs || self.follow == FollowMode::Live
+        const CODE_KINDS: [&str; 5] = ["view ", "trigger ", "event ", "function ", "procedure "];
+        let is_code = |glob: &String| CODE_KINDS.iter().any(|kind| glob.starts_with(kind));
+        // The shards of a split have all rows together.
+        let hides_data = |rule: &TableRule| {
+            rule.filter.is_some() || rule.columns.iter().any(|column| column.hides_values())
+        };
+        let is_whole = self.include.iter().all(|glob| glob == "*")
+            && self.exclude.iter().all(is_code)
+            && !self.rules.iter().any(hides_data);
+        self.start_scheduled_jobs || (self.follow == FollowMode::Live && is_whole)
     }
 
     /// Returns whether the job discards rows that the target had before it started.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{BackupChainRole, JobSpec, TargetMode};
+use crate::base::error_code::{Code, Failure};
 use crate::base::glob_pattern::{Pattern, PatternSet, unmatched_patterns};
 use crate::schema::restricted_objects::{ALL_LARGE_OBJECTS, LARGE_OBJECT};
 use crate::schema::table_hierarchy::TableHierarchy;
@@ -161,6 +162,26 @@ impl JobSpec {
         self.exclude
             .iter()
             .any(|glob| Pattern::stored(glob).is_match(table))
+    }
+
+    /// Returns whether the job's rules and exclusions must also hold for the tables that they do not
+    /// name. Those of reverse replication are derived from a plan, and hide nothing from a user.
+    pub fn hides_related_data(&self) -> bool {
+        self.reverse.is_none() && !self.hides_as_stated
+    }
+
+    /// Fails if the job excludes a table `partition` whose rows it reads through the table `root`.
+    pub fn ensure_partition_included(&self, partition: &str, root: &str) -> Result<(), Failure> {
+        if !self.hides_related_data() || !self.excludes(partition) || self.excludes(root) {
+            return Ok(());
+        }
+        let what = format!(
+            "table partition {partition} cannot be excluded: between engines, all rows of {root} are \
+             read through that table"
+        );
+        let fix = "exclude the partitioned table too, or detach the table partition, or use a row \
+                   filter instead of this exclusion (docs/guides/transform.md)";
+        Err(Failure::new(Code::UnsupportedTable, what).fix(fix))
     }
 
     /// Returns whether an existing target object must be kept even if it differs. A job for

@@ -149,7 +149,8 @@ pub(crate) fn ensure_hidden(
                     && !is_alike(&before.source, now)
             });
             // Nothing shows that two tables with the same columns have exchanged their names.
-            let is_twin = now.member.is_none()
+            let is_twin = spec.hides_related_data()
+                && now.member.is_none()
                 && column_names(spec, now).eq(column_names(spec, &plan.source));
             if is_twin || may_be_renamed(plan, presence, now, is_new) {
                 return Err(renamed_refusal(name, &old, presence));
