@@ -84,6 +84,11 @@ async fn conflicts_are_found_before_the_sources_are_copied() {
         assert_eq!(failed_checks(&dir, &job).await, [check]);
         us.exec(&[undo]).await;
     }
+    let excluding = format!("{job}tables = {{ exclude = ['secrets'] }}\n");
+    assert_eq!(failed_checks(&dir, &excluding).await, ["table-patterns"]);
+    us.exec(&["CREATE TABLE secrets (id int)"]).await;
+    assert_eq!(failed_checks(&dir, &excluding).await, [""; 0]);
+    us.exec(&["DROP TABLE secrets"]).await;
     us.exec(&["ALTER TABLE orders ADD CONSTRAINT named CHECK (code <> '')"])
         .await;
     let warned = with_job_file(&dir, &job, &["check"]).ok().await;

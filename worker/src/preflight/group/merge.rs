@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use common::base::error_code::Code;
+use common::base::glob_pattern::is_literal;
 use common::plan::naming;
 use common::plan::preflight_result::{Check, CheckScope};
 use common::row::batch::DigestColumn;
@@ -17,6 +18,10 @@ use connector_base::shared::preflight::check_result_builders::{check_not_run, fo
 use connector_base::{Connector, Error, ReadRequest, Result, Role, TargetTableState};
 
 use crate::connector;
+use crate::task::inspect::inventory;
+use crate::task::inspect::table_selection::{
+    IDLE_EXCLUSION_FIX, idle_exclusions, is_new_migration,
+};
 
 /// One member of a merge.
 pub(crate) struct MergedSource<'a> {
@@ -52,6 +57,7 @@ impl MergedSource<'_> {
     pub(super) async fn check(&self) -> Result<Vec<Check>> {
         let own = selected_tables(&*self.open(self.member.index)?, self.spec).await?;
         let mut checks = Vec::from_iter(self.check_target_empty(&own).await?);
+        checks.extend(Box::pin(self.check_exclusions()).await?);
         let (mut pending, mut differences) = (Vec::from_iter(&own), Vec::new());
         // The primary, and each source that is the first to have one of these tables.
         let mut compared = Vec::new();
@@ -117,6 +123,35 @@ impl MergedSource<'_> {
             );
         }
         Ok(checks)
+    }
+
+    /// Fails if a plain exclude name matches nothing in any source, because a typo would copy the table.
+    async fn check_exclusions(&self) -> Result<Option<Check>> {
+        if !self.member.is_primary() || !is_new_migration(self.spec) {
+            return Ok(None);
+        }
+        let mut names = self.spec.exclude.clone();
+        names.retain(|pattern| is_literal(pattern));
+        for index in 0..self.sources.len() {
+            if names.is_empty() {
+                break;
+            }
+            let source = self.open(index)?;
+            let (seen, left_out) = source.inspect_source(self.spec).await?;
+            let inventory = Box::pin(inventory::take(&*source, self.spec, &seen, left_out)).await?;
+            let idle = idle_exclusions(self.spec, &seen.tables, (&seen.objects, &inventory.items));
+            names.retain(|name| idle.contains(name));
+        }
+        let found = format!("no table of any source matches {}", names.join(", "));
+        let check = Check::failed(
+            "table-patterns",
+            CheckScope::Source,
+            Code::NoTableMatches,
+            found,
+        )
+        .means("these exclude patterns have no effect")
+        .fix(format!("-- {IDLE_EXCLUSION_FIX}"));
+        Ok((!names.is_empty()).then_some(check))
     }
 
     /// Warns of the definitions that differ from those of source `index` without affecting the copied

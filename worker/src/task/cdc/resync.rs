@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::task::inspect::table_selection::ensure_partitions_included;
 use common::base::error_code::{Code, ErrorClass, Failure};
 use common::base::id::{TableNo, TaskNo};
 use common::cdc::foreign_key_cascade::changes_cascade;
@@ -397,6 +398,7 @@ async fn inspect_source_tables(
     let inspecting = source.source_tables(&ctx.job.spec);
     let mut seen = ctx.meter.timed(WaitOn::Source, inspecting).await?;
     let plan = ctx.plan()?;
+    ensure_partitions_included(&ctx.job.spec, plan, &seen)?;
     let named = tables
         .iter()
         .map(|no| (plan.table(*no).source.full_name(), *no));

@@ -4,7 +4,7 @@ mod added_tables;
 pub(super) mod backup_base;
 pub(crate) mod foreign_keys;
 pub(crate) mod group;
-pub(super) mod inventory;
+pub(crate) mod inventory;
 mod key_sampling;
 pub(super) mod lineage;
 mod match_target_tables;

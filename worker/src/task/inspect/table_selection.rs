@@ -5,7 +5,7 @@ use common::base::did_you_mean::closest_match;
 use common::base::error_code::{Code, Failure};
 use common::base::glob_pattern::is_literal;
 use common::cdc::FollowMode;
-use common::plan::naming;
+use common::plan::{Plan, naming};
 use common::schema::inventory::reconcile::names_item;
 use common::schema::inventory::{Inventory, Item};
 use common::schema::table_hierarchy::TableHierarchy;
@@ -13,6 +13,9 @@ use common::schema::{Engine, SchemaObject, TableRef, TableSchema};
 use common::spec::job::{JobSpec, exact_pattern};
 use connector_base::shared::preflight::check_result_builders::format_name_list;
 use connector_base::{Error, Inspection, Result};
+
+pub(crate) const IDLE_EXCLUSION_FIX: &str = "correct the name, and give each table its own -x; for a \
+    table that the source may lack, use a pattern such as -x '{NAME}'";
 
 /// Returns whether the user has just chosen the job's tables, and it has not inherited them from
 /// another job, whose excluded tables may since have been dropped.
@@ -23,57 +26,80 @@ pub(crate) fn is_new_migration(spec: &JobSpec) -> bool {
         && spec.reverse.is_none()
 }
 
-/// Fails if an exclusion would not have its effect. Adds notes about those that may have none.
+/// Fails with all exclusions that would not have their effect. Adds notes about those that may have none.
 pub(crate) fn check_exclusions(
     spec: &JobSpec,
     [source, target]: [&Inspection; 2],
     inventory: &Inventory,
     notes: &mut Vec<String>,
 ) -> Result<()> {
-    let engines = (source.facts.engine, target.facts.engine);
-    ensure_exclusions_hold(spec, engines, &source.tables)?;
-    let objects = (&source.objects[..], &inventory.items[..]);
-    notes.extend(unmatched_exclude_notes(
-        spec,
-        [&source.tables, &target.tables],
-        objects,
-    )?);
-    Ok(())
+    let idle = idle_exclusions(spec, &source.tables, (&source.objects, &inventory.items));
+    let mut failures = judge_idle_exclusions(spec, idle, [&source.tables, &target.tables], notes);
+    if is_new_migration(spec) || spec.reload.is_some() {
+        let engines = (source.facts.engine, target.facts.engine);
+        failures.extend(excluded_partitions(spec, engines, &source.tables));
+        failures.extend(revealing_tables(spec, source.facts.engine, &source.tables));
+    }
+    refuse_all(failures)
 }
 
-/// Fails if a selected table would reveal rows that the job excludes or values that it hides. `all`
-/// lists the source's tables, including table partitions.
-fn ensure_exclusions_hold(
+/// Fails if a running job would read an excluded table partition among `all` tables of the source.
+pub(crate) fn ensure_partitions_included(
+    spec: &JobSpec,
+    plan: &Plan,
+    all: &[TableSchema],
+) -> Result<()> {
+    let engines = (plan.source.engine, plan.target.engine);
+    refuse_all(excluded_partitions(spec, engines, all))
+}
+
+/// Fails with the code of the first of `failures`, and the descriptions and fixes of all.
+fn refuse_all(failures: Vec<Failure>) -> Result<()> {
+    let combined = failures.into_iter().reduce(|mut all, next| {
+        all.what = format!("{}\n{}", all.what, next.what);
+        all.fixes.extend(next.fixes);
+        all.fixes.sort();
+        all.fixes.dedup();
+        all
+    });
+    combined.map(Error::refused).map_or(Ok(()), Err)
+}
+
+/// Returns a failure for each excluded table partition whose rows the job reads through its root.
+fn excluded_partitions(
     spec: &JobSpec,
     (from, to): (Engine, Engine),
     all: &[TableSchema],
-) -> Result<()> {
-    let hiding = spec.tables_with_hidden_data();
-    let is_checked = is_new_migration(spec) || (spec.reload.is_some() && spec.reverse.is_none());
-    if !is_checked || (spec.exclude.is_empty() && hiding.is_empty()) {
-        return Ok(());
+) -> Vec<Failure> {
+    if from == to || spec.exclude.is_empty() || all.iter().all(|table| table.member.is_none()) {
+        return Vec::new();
     }
     let (chosen, hierarchy) = (spec.choose(from, all), TableHierarchy::new(from, all));
+    let failure = |at: usize| {
+        let root = all[hierarchy.line(at).skip(1).last()?].full_name();
+        let checked = spec.ensure_partition_included(&all[at].full_name(), &root);
+        checked.err().filter(|_| chosen.contains(&root))
+    };
+    (0..all.len()).filter_map(failure).collect()
+}
+
+/// Returns a failure for each selected table that would reveal the rows of an excluded table, or the
+/// values that another table hides.
+fn revealing_tables(spec: &JobSpec, engine: Engine, all: &[TableSchema]) -> Vec<Failure> {
+    let (hiding, mut failures) = (spec.tables_with_hidden_data(), Vec::new());
+    if !spec.hides_related_data() || (spec.exclude.is_empty() && hiding.is_empty()) {
+        return failures;
+    }
+    let (chosen, hierarchy) = (spec.choose(engine, all), TableHierarchy::new(engine, all));
     let names = Vec::from_iter(all.iter().map(TableSchema::full_name));
     let named = spec
         .reload
         .as_ref()
         .map_or(&spec.include, |reload| &reload.within);
-    let refuse = |what: String, fix: &str| {
-        Err(Error::refused(
-            Failure::new(Code::UnsupportedTable, what).fix(fix),
-        ))
+    let mut refuse = |what: String, fix: &str| {
+        failures.push(Failure::new(Code::UnsupportedTable, what).fix(fix));
     };
     for (at, name) in names.iter().enumerate() {
-        let root = &names[hierarchy.line(at).last().unwrap_or(at)];
-        if from != to && root != name && chosen.contains(root) && spec.excludes(name) {
-            return refuse(
-                format!(
-                    "table partition {name} cannot be excluded: between engines, all rows of {root} are read through that table"
-                ),
-                "give the partitioned table a row filter instead (docs/guides/transform.md), or exclude it",
-            );
-        }
         if !chosen.contains(name) {
             continue;
         }
@@ -81,7 +107,7 @@ fn ensure_exclusions_hold(
         if let Some(parent) = ancestors.find(|parent| spec.excludes(parent))
             && !named.contains(&exact_pattern(name))
         {
-            return refuse(
+            refuse(
                 format!(
                     "table {name} inherits from the excluded table {parent}, and holds some of its rows"
                 ),
@@ -89,13 +115,13 @@ fn ensure_exclusions_hold(
             );
         }
         let is_hidden = |table: &String| hiding.contains(table.as_str());
-        let mut members = from.dialect().merged_tables(&all[at]).into_iter();
+        let mut members = engine.dialect().merged_tables(&all[at]).into_iter();
         if let Some(member) = members.find(|member| {
             spec.excludes(member)
                 || is_hidden(member)
                 || (is_hidden(name) && chosen.contains(member))
         }) {
-            return refuse(
+            refuse(
                 format!(
                     "MERGE table {name} has the rows of {member}, but a rule or exclusion hides data in only one of them"
                 ),
@@ -103,44 +129,53 @@ fn ensure_exclusions_hold(
             );
         }
     }
-    Ok(())
+    failures
 }
 
-/// Returns a note for each exclude pattern that matches no table or object of the source, and no table
-/// of the target. Fails if it is a plain name in a new job, because a typo would copy the table.
-fn unmatched_exclude_notes(
+/// Returns the exclude patterns that match no table, object or inventory item of a source.
+pub(crate) fn idle_exclusions(
     spec: &JobSpec,
-    tables: [&[TableSchema]; 2],
+    tables: &[TableSchema],
     (objects, items): (&[SchemaObject], &[Item]),
-) -> Result<Vec<String>> {
-    let names = Vec::from_iter(tables.into_iter().flatten().map(TableSchema::full_name));
-    let names: Vec<&str> = names.iter().map(String::as_str).collect();
-    let of_objects: Vec<&str> = objects
-        .iter()
-        .filter_map(|one| spec.excluding(one))
-        .collect();
-    let idle = spec.idle_excludes(&names).into_iter();
-    let idle = idle.filter(|glob| !spec.moves_database_of_server() || glob.contains(' '));
-    let idle = idle.filter(|glob| !of_objects.contains(&glob.as_str()));
-    let idle = idle.filter(|glob| {
-        !items
-            .iter()
-            .any(|it| it.name == *glob || names_item(glob, it))
+) -> Vec<String> {
+    let names = Vec::from_iter(tables.iter().map(TableSchema::full_name));
+    let mut idle = spec.idle_excludes(&Vec::from_iter(names.iter().map(String::as_str)));
+    let of_objects = Vec::from_iter(objects.iter().filter_map(|object| spec.excluding(object)));
+    idle.retain(|glob| {
+        let is_named = |item: &Item| item.name == *glob || names_item(glob, item);
+        !of_objects.contains(&glob.as_str()) && !items.iter().any(is_named)
     });
-    // In these groups, the pattern may be meant for another member's source.
+    idle
+}
+
+/// Returns a failure for each plain name among the `idle` patterns of a new job, because a typo would
+/// copy the table. Adds a note for each other pattern, unless it matches a table of the target.
+fn judge_idle_exclusions(
+    spec: &JobSpec,
+    idle: Vec<String>,
+    tables: [&[TableSchema]; 2],
+    notes: &mut Vec<String>,
+) -> Vec<Failure> {
+    let [source, target] =
+        tables.map(|tables| Vec::from_iter(tables.iter().map(TableSchema::full_name)));
+    let [source, target] =
+        [&source, &target].map(|names| Vec::from_iter(names.iter().map(String::as_str)));
+    let (idle_on_target, mut failures) = (spec.idle_excludes(&target), Vec::new());
+    // The checks of these groups search the sources of all members.
     let is_strict = is_new_migration(spec) && !spec.moves_database_of_server() && !spec.is_merged();
-    let describe = |glob: String| {
+    for glob in idle {
         let what = format!("exclude pattern {glob:?} has no effect: no source table matches it");
-        if !is_strict || !is_literal(&glob) {
-            return Ok(what);
+        if is_strict && is_literal(&glob) {
+            let hint = closest_match(&glob, &source).map(|name| format!("; did you mean {name}?"));
+            let failure = Failure::new(Code::NoTableMatches, what + &hint.unwrap_or_default());
+            failures.push(failure.fix(IDLE_EXCLUSION_FIX));
+        } else if idle_on_target.contains(&glob)
+            && (!spec.moves_database_of_server() || glob.contains(' '))
+        {
+            notes.push(what);
         }
-        let hint = closest_match(&glob, &names).map(|name| format!("; did you mean {name}?"));
-        let fix = "correct the name, and give each table its own -x; for a table that may be absent, \
-                   use a pattern such as -x '{NAME}'";
-        let failure = Failure::new(Code::NoTableMatches, what + &hint.unwrap_or_default());
-        Err(Error::refused(failure.fix(fix)))
-    };
-    idle.map(describe).collect()
+    }
+    failures
 }
 
 /// Returns the source tables that the job selects. Fails if an include pattern matches nothing or
@@ -298,7 +333,8 @@ mod tests {
         let (source, target) = ([table("secrets")], [table("theirs")]);
         for (pattern, notes) in [
             ("secrets", Some(0)),
-            ("theirs", Some(0)),
+            ("theirs", None),
+            ("{theirs}", Some(0)),
             ("{later}", Some(1)),
             ("*_tmp", Some(1)),
             ("Secrets", None),
@@ -306,8 +342,13 @@ mod tests {
         ] {
             let mut spec = spec(&[]);
             spec.exclude = vec![pattern.to_owned()];
-            let found = unmatched_exclude_notes(&spec, [&source, &target], (&[], &[]));
-            assert_eq!(found.ok().map(|notes| notes.len()), notes, "{pattern}");
+            let (idle, mut found) = (idle_exclusions(&spec, &source, (&[], &[])), Vec::new());
+            let failures = judge_idle_exclusions(&spec, idle, [&source, &target], &mut found);
+            assert_eq!(
+                failures.is_empty().then_some(found.len()),
+                notes,
+                "{pattern}"
+            );
         }
     }
 
@@ -326,8 +367,10 @@ mod tests {
         ] {
             let mut spec = spec(&[]);
             spec.exclude = vec![pattern.to_owned()];
-            let found = ensure_exclusions_hold(&spec, (Engine::Mysql, Engine::Mysql), &tables);
-            assert_eq!(found.is_ok(), holds, "{pattern}");
+            let found = revealing_tables(&spec, Engine::Mysql, &tables);
+            assert_eq!(found.is_empty(), holds, "{pattern}");
+            spec.hides_as_stated = true;
+            assert!(revealing_tables(&spec, Engine::Mysql, &tables).is_empty());
         }
     }
 

@@ -38,6 +38,7 @@ use common::cdc::{ChangeBatch, LogOrder, Position};
 use common::plan::TablePlan;
 use common::schema::CellForm;
 use common::schema::history::SchemaHistory;
+use common::spec::job::JobSpec;
 use connector_base::api::change_stream_and_applier::{
     ChangeEvent, DdlEffect, DdlEvidence, SKIP_ALL_CHANGES, SchemaChangeEvent, is_change_skipped,
 };
@@ -81,6 +82,8 @@ pub(crate) struct PgChangeStream {
     table_indexes: BTreeMap<RelationName, usize>,
     since: BTreeMap<TableNo, LogOrder>,
     ignored_tables: BTreeSet<String>,
+    /// See [`StreamRequest::choice`].
+    choice: Option<Box<JobSpec>>,
     /// The OIDs of the job's tables if the publication is a DBA's, whose other tables are skipped.
     job_table_oids: Option<BTreeSet<u32>>,
     host: PgEndpoint,
@@ -181,6 +184,7 @@ pub(crate) async fn open_stream(
         tables: request.tables,
         since: request.since,
         ignored_tables: request.strangers,
+        choice: request.choice.map(Box::new),
         job_table_oids,
         host: host.clone(),
         identity: expected,

@@ -9,7 +9,7 @@ use common::base::id::TableNo;
 use common::schema::difference::Backfill;
 use common::schema::history::ColumnId;
 use connector_base::api::change_stream_and_applier::DdlEffect;
-use connector_base::{Result, SourceTransaction};
+use connector_base::{Error, Result, SourceTransaction};
 
 use super::catalog_lookup::RelationName;
 use super::decode::generated_columns::GeneratedColumnRow;
@@ -167,6 +167,7 @@ impl PgChangeStream {
     }
 
     /// Returns the relation's job table, and whether the relation is one of its table partitions.
+    /// Fails if the job excludes that table partition.
     async fn find_table(&mut self, relation: &RelationMessage) -> Result<Option<(TableNo, bool)>> {
         if let Some(no) = self.layouts.tables_by_oid.get(&relation.oid) {
             return Ok(Some((*no, false)));
@@ -183,6 +184,17 @@ impl PgChangeStream {
         let root = planned
             .filter(|at| includes_partitions(&self.tables[**at]))
             .min();
+        if let Some((at, spec)) = root.zip(self.choice.as_ref()) {
+            let root = self.tables[*at].source.full_name();
+            for RelationName { schema, name } in ancestors.iter().chain([&logged_name]) {
+                let name = match *schema == self.host.schema {
+                    true => name.clone(),
+                    false => format!("{schema}.{name}"),
+                };
+                spec.ensure_partition_included(&name, &root)
+                    .map_err(Error::refused)?;
+            }
+        }
         Ok(root.map(|at| (TableNo(*at as u32), true)))
     }
 

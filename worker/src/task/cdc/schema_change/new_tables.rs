@@ -9,14 +9,17 @@ use connector_base::Result;
 use super::hidden_data::{Presence, ensure_hidden};
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::{ApplyBuffer, CdcTask};
+use crate::task::inspect::table_selection::ensure_partitions_included;
 
-/// Returns the source tables that match the job's patterns but are not in its plan.
+/// Returns the source tables that match the job's patterns but are not in its plan. Fails if the
+/// job would read an excluded table partition.
 pub(crate) fn find_new_tables(
     ctx: &TaskContext,
     tables: Vec<TableSchema>,
     plans: &[&TablePlan],
 ) -> Result<BTreeSet<String>> {
     let plan = ctx.plan()?;
+    ensure_partitions_included(&ctx.job.spec, plan, &tables)?;
     let tables = naming::selectable_tables(tables, plan.source.engine, plan.target.engine);
     let mut new = ctx.job.spec.choose(plan.source.engine, &tables);
     let known: BTreeSet<String> = plans.iter().map(|table| table.source.full_name()).collect();

@@ -16,6 +16,7 @@ use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::{ApplyBuffer, CdcTask, spool};
 use crate::task::inspect::schema_drift::difference_from_plan;
+use crate::task::inspect::table_selection::ensure_partitions_included;
 
 /// The reason for looking at the source's schema.
 #[derive(Clone, Copy)]
@@ -108,6 +109,8 @@ impl CdcTask<'_> {
         if let Some(error) = lost_log.filter(|_| may_reveal_data(buffer, &stale, &catalog)) {
             return Err(error);
         }
+        // A table sync would copy the rows that a table partition had before it was attached.
+        ensure_partitions_included(&ctx.job.spec, ctx.plan()?, &catalog.tables)?;
         trace.objects.clone_from(&catalog.objects);
         let current = trace.changed.iter().filter_map(|(no, traced)| {
             let name = traced.definition.as_ref()?.full_name();
