@@ -1,5 +1,6 @@
 //! Masks, filters and exclusions reach every table that holds the same data, or the job is refused.
 
+use test_support::processes::sterna_command::Sterna;
 use test_support::test_env::{Kind, TestEnv};
 
 const SHOP: &str =
@@ -20,13 +21,13 @@ async fn rules_and_exclusions_reach_children_and_referencing_columns() {
     let source = lab.database(Kind::Postgres, "hiding").await;
     let target = lab.database(Kind::Sqlite, "hiding_copy").await;
     source.exec(&[SHOP]).await;
-    for (excluded, remedy) in [
-        ("early", "row filter"),
-        ("customer", "exclude this table too"),
-    ] {
-        let refused = lab.clone(&source, &target, &["-x", excluded]).run().await;
+    let excluded = [
+        "-x", "early", "-x", "customer", "-x", "ordres", "-x", "Visit",
+    ];
+    let refused = lab.clone(&source, &target, &excluded).run().await;
+    for part in ["row filter", "exclude this table too", "ordres", "Visit"] {
         assert!(
-            refused.code == 8 && refused.stderr.contains(remedy),
+            refused.code == 8 && refused.stderr.contains(part),
             "{refused}"
         );
     }
@@ -78,4 +79,71 @@ async fn a_partition_or_a_filter_of_a_child_does_not_open_a_way_around_a_rule() 
     let is_masked =
         "SELECT count(*) = 1 FROM orders JOIN member ON buyer = mail WHERE length(buyer) = 64";
     assert_eq!(target.query_bool(is_masked).await, Ok(true));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_excluded_table_partition_that_appears_during_cdc_stops_the_job() {
+    const CREATED: &str = "CREATE TABLE secret PARTITION OF visit FOR VALUES IN (2);
+        INSERT INTO visit VALUES (2)";
+    const ATTACHED: &str =
+        "CREATE TABLE secret (id int PRIMARY KEY); INSERT INTO secret VALUES (2);
+        ALTER TABLE visit ATTACH PARTITION secret FOR VALUES IN (2)";
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
+    let schema = "CREATE TABLE visit (id int PRIMARY KEY) PARTITION BY LIST (id);
+        CREATE TABLE early PARTITION OF visit FOR VALUES IN (1); INSERT INTO visit VALUES (1)";
+    for script in [CREATED, ATTACHED] {
+        let source = lab.database(Kind::Postgres, "late").await;
+        let target = lab.database(Kind::Sqlite, "late_copy").await;
+        source.exec(&[schema]).await;
+        let options = ["-x", "secret*"];
+        lab.follow_until_synced(&source, &target, &options).await;
+        source.exec(&[script]).await;
+        for run in [&[][..], &["--resync"]] {
+            let stopped = lab.follow(&source, &target, &options).args(run).run().await;
+            assert!(
+                stopped.code == 8 && stopped.stderr.contains("table partition secret"),
+                "{stopped}"
+            );
+            let is_hidden = "SELECT max(id) = 1 FROM visit";
+            assert_eq!(target.query_bool(is_hidden).await, Ok(true));
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_next_backup_needs_a_rule_for_each_new_column_of_a_masked_table() {
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
+    let source = lab.database(Kind::Postgres, "series").await;
+    let schema = "CREATE TABLE person (id int PRIMARY KEY, mail text);
+        INSERT INTO person VALUES (1, 'secret')";
+    source.exec(&[schema]).await;
+    let backup = |columns: &str, options: &[&str]| {
+        let job = format!(
+            "name = 'b'\nsource.url = '{}'\ntarget.url = 'file://{}'\n\
+             table = [{{ name = 'person', column = [{{ name = 'mail', drop = true }}{columns}] }}]",
+            source.url,
+            lab.dir.file("archive")
+        );
+        let file = lab.dir.file("job.toml");
+        std::fs::write(&file, job).expect("written");
+        Sterna::new(lab.dir.path(), &["backup", "create", "-f", &file]).args(options)
+    };
+    backup("", &["--keep-log"]).ok().await;
+    let change = "ALTER TABLE person ADD copy text, ADD age int; UPDATE person SET copy = mail";
+    source.exec(&[change]).await;
+    let incremental = ["--since", "latest"];
+    for (columns, options) in [
+        ("", &incremental[..]),
+        ("", &incremental[..]),
+        ("", &[][..]),
+        (", { name = 'age' }", &[][..]),
+    ] {
+        let refused = backup(columns, options).run().await;
+        assert!(
+            refused.code != 0 && refused.stderr.contains("person.copy"),
+            "{refused}"
+        );
+    }
+    let named = ", { name = 'age' }, { name = 'copy', drop = true }";
+    backup(named, &[]).ok().await;
 }

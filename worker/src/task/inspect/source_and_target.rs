@@ -43,6 +43,7 @@ use crate::stored_tables::{inspect_target_fully, mapped_definitions};
 use crate::task::copy::transforming_reader;
 use crate::task::schema::{extension_data, named_sequences};
 use crate::task::verify::repair::cdc_route;
+use connector_archive::backup::new_columns;
 use connector_archive::incremental::parent_validation;
 
 pub(crate) async fn run(ctx: &TaskContext, slots: u32) -> Result<TaskResult> {
@@ -120,6 +121,10 @@ async fn inspect_and_check(
         return Err(Error::refused(failure));
     }
     Box::pin(lineage::check_new_job(ctx, &seen.tables)).await?;
+    let tables = (seen.at_source.facts.engine, &seen.tables[..]);
+    let naming =
+        new_columns::ensure_named(spec, &seen.inherited_rules, tables, &ctx.shared.secrets);
+    Box::pin(naming).await?;
     Box::pin(cdc_route::ensure_no_unknown_job(ctx)).await?;
     Box::pin(added_tables::ensure_absent_from_target(
         ctx,
@@ -251,7 +256,13 @@ pub(crate) async fn pair_inspections(
     let mut tables = table_selection::select_tables(spec, from, tables, migrated)?;
     preflight::blocking_error(table_limit::check(tables.len()).as_slice()).map_or(Ok(()), Err)?;
     same_database::ensure_distinct(source, target, spec, &tables).await?;
-    let resolving = resolve_keys((source, &at_source), (target, &at_target), spec, &mut tables, others);
+    let resolving = resolve_keys(
+        (source, &at_source),
+        (target, &at_target),
+        spec,
+        &mut tables,
+        others,
+    );
     let keys = Box::pin(resolving).await?;
     inventory.withdraw(keys.omitted.clone());
     let spec = &map_to_existing_names(spec, &tables, &at_target.tables, from, to, &mut notes);

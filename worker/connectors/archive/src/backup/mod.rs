@@ -8,6 +8,7 @@ pub(crate) mod extension_data;
 pub(crate) mod finalize;
 pub(crate) mod large_objects;
 pub(crate) mod merge_changes;
+pub mod new_columns;
 pub(crate) mod partition_writer;
 pub(crate) mod schema_cache;
 mod staged_change_encoding;

@@ -24,7 +24,7 @@ use crate::store::schema_file::{ArchivedTable, BackupSchema};
 use crate::store::schema_timeline::SchemaTimeline;
 
 /// Opens a job's archive, ignoring the parts that the plan added to its URL.
-pub(super) fn open_archive(endpoint: &Endpoint, secrets: &Secrets) -> Result<StoreFolder> {
+pub(crate) fn open_archive(endpoint: &Endpoint, secrets: &Secrets) -> Result<StoreFolder> {
     let location = Endpoint {
         url: archive::archive_location(&endpoint.url).to_owned(),
         password: endpoint.password.clone(),

@@ -86,15 +86,19 @@ impl StoreFolder {
 
     /// Returns a handle for the sibling folder `name`.
     pub fn beside(&self, name: &str) -> StoreFolder {
-        let parent = StoreFolder {
+        self.parent().within(name)
+    }
+
+    /// Returns a handle for the folder that contains this one.
+    pub(crate) fn parent(&self) -> StoreFolder {
+        StoreFolder {
             folder: self.folder.parent().unwrap_or_default(),
             location: if self.folder == self.location.prefix {
                 Arc::new(self.location.parent())
             } else {
                 Arc::clone(&self.location)
             },
-        };
-        parent.within(name)
+        }
     }
 
     /// Returns the folder's URL without credentials, for use in messages.
