@@ -383,6 +383,37 @@ async fn objects_that_run_as_their_owner_keep_it_or_are_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_definer_that_is_created_during_cdc_keeps_its_owner_or_is_refused() {
+    let (server, other) = (
+        PgServer::start(&["wal_level=logical"]),
+        PgServer::start(&[]),
+    );
+    server.sql("postgres", "CREATE DATABASE shop");
+    other.sql("postgres", "CREATE DATABASE copy");
+    server.sql("shop", "CREATE TABLE note (id int PRIMARY KEY)");
+    let (dir, source, target) = (TestDir::new(), server.url("shop"), other.url("copy"));
+    let follow = || clone_as_administrator(&dir, &source, &target).args(&["--follow"]);
+    let mut job = follow().spawn();
+    job.wait_output("in sync", short_wait()).await;
+    job.signal("INT");
+    job.finish(short_wait()).await;
+    server.sql(
+        "shop",
+        "CREATE ROLE api; CREATE FUNCTION who() RETURNS name SECURITY DEFINER LANGUAGE sql \
+         AS 'SELECT current_user'; ALTER FUNCTION who OWNER TO api",
+    );
+    let refused = follow().args(&["--complete"]).run().await;
+    assert!(
+        refused.code == 8 && refused.stderr.contains("omitted-protection:who()"),
+        "{refused}"
+    );
+    assert_eq!(other.sql("copy", "SELECT to_regproc('who')"), "");
+    other.sql("copy", "CREATE ROLE api; CREATE ROLE ann");
+    follow().args(&["--complete"]).ok().await;
+    assert_eq!(other.sql("copy", "SET ROLE ann; SELECT who()"), "api");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn existing_tables_have_row_security_before_their_first_row() {
     let (server, dir) = (PgServer::start(&[]), TestDir::new());
     server.sql("postgres", "CREATE DATABASE shop");

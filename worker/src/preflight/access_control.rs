@@ -1,6 +1,8 @@
 //! Migrates accounts, owners and privileges, and reports in advance what cannot be migrated. Copies,
 //! cutovers and restores share this code.
 
+use std::collections::BTreeSet;
+
 use common::base::error_code::{Code, ErrorClass};
 use common::plan::Plan;
 use common::plan::preflight_result::{Check, CheckScope};
@@ -34,10 +36,8 @@ impl AccessMigration<'_> {
     pub(crate) async fn read_rules(&self) -> Result<Vec<AccessRule>> {
         let mut rules = self.source.access_rules(self.spec).await?;
         if self.plan.is_none() {
-            // The target has no tables yet, but their owners and grantees can already be checked.
-            rules.retain(|rule| rule.table.is_none() || !rule.is_for_columns());
             rules.retain(|rule| !rule.table.iter().any(|name| self.spec.excludes(name)));
-            rules.iter_mut().for_each(|rule| rule.table = None);
+            rules = before_tables(rules);
         }
         Ok(rules_for_job(rules, self.engine, self.plan, self.spec))
     }
@@ -88,6 +88,20 @@ impl AccessMigration<'_> {
             };
             let mode = AccessMode::Rehearse(objects);
             self.sync(rules, mode, LeaseCheck::always()).await
+        };
+        match rehearsal.await {
+            Ok(gaps) => to_check(gaps),
+            Err(error) => check_not_run(CHECK_NAME, CheckScope::Both, error),
+        }
+    }
+
+    /// Tries the rules with which `owners` keep their objects, before the target has the tables.
+    pub(super) async fn rehearse_owners(&self, owners: &BTreeSet<String>) -> Check {
+        let rehearsal = async {
+            let rules = rules_of_owners(&self.read_rules().await?, owners);
+            let mode = AccessMode::Rehearse(Vec::new());
+            self.sync(before_tables(rules), mode, LeaseCheck::always())
+                .await
         };
         match rehearsal.await {
             Ok(gaps) => to_check(gaps),
@@ -218,6 +232,13 @@ pub(super) async fn check_server_roles(
         }
         Err(error) => check_not_run(ROLES_CHECK, CheckScope::Both, error),
     })
+}
+
+/// Adapts `rules` to a target that has no tables yet. Their owners and grantees can already be checked.
+fn before_tables(mut rules: Vec<AccessRule>) -> Vec<AccessRule> {
+    rules.retain(|rule| rule.table.is_none() || !rule.is_for_columns());
+    rules.iter_mut().for_each(|rule| rule.table = None);
+    rules
 }
 
 fn creates_accounts(spec: &JobSpec) -> bool {

@@ -4,13 +4,14 @@
 use std::collections::BTreeSet;
 
 use common::base::error_code::ErrorClass;
+use common::cdc::refresh_planned_objects::{is_alteration, revises_objects};
 use common::plan::Plan;
 use common::plan::preflight_result::{Check, CheckScope};
 use common::schema::SchemaObject;
 use common::schema::access_changes::bare_name;
 use common::schema::access_control::{AccessKind, AccessRule, PUBLIC};
 use common::schema::access_limits::{AccessLimits, Securable, is_security_definer};
-use common::schema::inventory::{Consequence, Item, Reason};
+use common::schema::inventory::{Consequence, Inventory, Item, Reason};
 use common::schema::object_owners::owner_dependent_objects;
 use common::schema::table_index::TableIndex;
 use common::spec::job::JobSpec;
@@ -37,12 +38,9 @@ pub(crate) async fn review(
 ) -> Option<Check> {
     let catalog = planned.catalog();
     let engine = catalog.source.engine;
-    let is_restricted = |object: &SchemaObject| {
-        is_security_definer(object) || object.kind == SchemaObject::ROW_SECURITY
-    };
     if !fills_database(spec)
         || engine != catalog.target.engine
-        || !(spec.grants || catalog.objects.iter().any(is_restricted))
+        || !(spec.grants || catalog.objects.iter().any(makes_owners_matter))
     {
         return None;
     }
@@ -58,20 +56,60 @@ pub(crate) async fn review(
         Ok(found) => found,
         Err(error) => return Some(check_from_error("grants", CheckScope::Both, &error)),
     };
+    let rehearsal = match found.kept_owners.is_empty() {
+        true => None,
+        false => Some(Box::pin(access.rehearse_owners(&found.kept_owners)).await),
+    };
     let findings = &mut planned.catalog_mut().findings;
     findings.inventory.extend(found.items);
     findings.kept_owners = found.kept_owners;
     findings.existing_accounts = found.existing_accounts;
-    None
+    rehearsal.filter(|check| check.code.is_some())
+}
+
+fn makes_owners_matter(object: &SchemaObject) -> bool {
+    is_security_definer(object) || object.kind == SchemaObject::ROW_SECURITY
+}
+
+/// Repeats the decision about owners for a CDC job whose source now has `objects`. Returns all roles
+/// that keep their objects, and the objects that would run as Sterna's role.
+pub(crate) async fn review_later_owners(
+    access: &AccessMigration<'_>,
+    plan: &Plan,
+    objects: &[SchemaObject],
+) -> Result<(BTreeSet<String>, Inventory)> {
+    let spec = access.spec;
+    let mut found = Findings {
+        kept_owners: plan.strategy.kept_owners.clone(),
+        ..Findings::default()
+    };
+    if plan.strategy.gates_every_harm
+        && revises_objects(plan, spec)
+        && fills_database(spec)
+        && !spec.grants
+        && enforces_limits(access.target)
+        && objects.iter().any(makes_owners_matter)
+    {
+        let mut objects = objects.to_vec();
+        objects.retain(|object| !is_alteration(object) && spec.excluding(object).is_none());
+        keep_owners(access, &objects, &read_rules(access).await?, &mut found).await?;
+    }
+    let mut inventory = Inventory::default();
+    inventory.extend(found.items);
+    Ok((found.kept_owners, inventory))
+}
+
+async fn read_rules(access: &AccessMigration<'_>) -> Result<Vec<AccessRule>> {
+    match access.read_rules().await {
+        // Without the source's privileges, the target withholds all.
+        Err(error) if error.class == ErrorClass::Permanent && !access.spec.grants => Ok(Vec::new()),
+        rules => rules,
+    }
 }
 
 async fn find(access: &AccessMigration<'_>, plan: &Plan) -> Result<Findings> {
     let (spec, mut found) = (access.spec, Findings::default());
-    let rules = match access.read_rules().await {
-        // Without the source's privileges, the target withholds all.
-        Err(error) if error.class == ErrorClass::Permanent && !spec.grants => Vec::new(),
-        rules => rules?,
-    };
+    let rules = read_rules(access).await?;
     if spec.grants && spec.source.is_archive() {
         spare_existing_accounts(access, &rules, &mut found).await?;
     }
@@ -81,7 +119,7 @@ async fn find(access: &AccessMigration<'_>, plan: &Plan) -> Result<Findings> {
             .extend(database_grants(access, plan, &rules).await?);
     }
     if !spec.grants && enforces_limits(access.target) {
-        keep_owners(access, plan, &rules, &mut found).await?;
+        keep_owners(access, &plan.objects, &rules, &mut found).await?;
         found
             .items
             .extend(opened_routines(access, plan, rules).await?);
@@ -98,7 +136,7 @@ fn lost_protection(kind: &str, name: &str, note: String) -> Item {
 
 async fn keep_owners(
     access: &AccessMigration<'_>,
-    plan: &Plan,
+    objects: &[SchemaObject],
     rules: &[AccessRule],
     found: &mut Findings,
 ) -> Result<()> {
@@ -108,7 +146,10 @@ async fn keep_owners(
         .iter()
         .cloned()
         .partition(|rule| foreign.contains(&rule.object));
-    for (object, owner) in owner_dependent_objects(&plan.objects, &rules, &accounts) {
+    for (object, owner) in owner_dependent_objects(objects, &rules, &accounts) {
+        if found.kept_owners.contains(owner) {
+            continue;
+        }
         // An owner gets all of its objects back, so it must have none among the target's own.
         if accounts.assignable.contains(owner) && touching.iter().all(|rule| rule.account != owner)
         {

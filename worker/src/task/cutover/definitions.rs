@@ -16,7 +16,7 @@ use connector_base::{Result, Role};
 
 use super::endpoint::CutoverEndpoint;
 use super::{measure_downtime, new_databases};
-use crate::preflight::{self, access_control::AccessMigration, target_exposure};
+use crate::preflight::{self, access_control::AccessMigration, access_widening, target_exposure};
 use crate::runtime::work_unit_context::TaskContext;
 use crate::stored_tables::target_objects;
 use crate::task::cdc::find_new_tables;
@@ -151,7 +151,11 @@ async fn check_new_side(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Che
             object.optional |= !is_unchanged;
             object
         });
-        let with_rules = migrates_grants || spec.migrates_database_settings();
+        let keeps_owners = !plan.strategy.kept_owners.is_empty();
+        let with_rules = migrates_grants || keeps_owners || spec.migrates_database_settings();
+        if !is_unchanged && step.is_first {
+            checks.extend(Box::pin(check_later_owners(ctx, &migration)).await?);
+        }
         checks.push(migration.rehearse(with_rules, objects.collect()).await);
         if step.is_first {
             checks.extend(target.writable()?.check_namesakes(plan, spec).await?);
@@ -232,6 +236,20 @@ async fn compare_row_security(ctx: &TaskContext, step: &CutoverTask) -> Result<O
     .means("this job does not update them, so roles may see more or fewer rows after the switch")
     .fix("-- give these tables the row-level security and policies of the active side");
     Ok((!names.is_empty()).then_some(check))
+}
+
+/// Fails if an object that the source has gained would run as Sterna's role.
+async fn check_later_owners(
+    ctx: &TaskContext,
+    access: &AccessMigration<'_>,
+) -> Result<Option<Check>> {
+    let seen = access.source.inspect(Role::Source, access.spec).await?;
+    // The `definitions` check reports a source that cannot be planned.
+    let Ok((now, _)) = schema_check::replan(ctx, seen) else {
+        return Ok(None);
+    };
+    let reviewing = access_widening::review_later_owners(access, ctx.plan()?, &now.objects);
+    Ok(Box::pin(reviewing).await?.1.check(access.spec))
 }
 
 async fn check_schema_changes(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Check>> {

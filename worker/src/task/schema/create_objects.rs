@@ -3,6 +3,7 @@
 //! planning and the change log omits them.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use super::counters;
 use common::base::error_code::ErrorClass;
@@ -12,6 +13,7 @@ use common::plan::objects::is_other_product;
 use common::plan::preflight_result::{Check, CheckScope};
 use common::plan::{Plan, TablePlan};
 use common::protocol::task::{TaskKind, TaskResult};
+use common::schema::inventory::{Item, Reason};
 use common::schema::{Catalog, SchemaObject};
 use common::spec::job::JobSpec;
 use connector_base::api::extension_data::OBJECT_KIND;
@@ -23,6 +25,7 @@ use super::{
     extension_data, mirror_objects, port_objects, rejected_objects, restricted_ddl, saved_access,
 };
 use crate::preflight::access_control::AccessMigration;
+use crate::preflight::access_widening::review_later_owners;
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::verify::repair::missing_keys;
@@ -40,6 +43,24 @@ pub(crate) async fn run(ctx: &TaskContext) -> Result<TaskResult> {
         engine: plan.source.engine,
         spec,
         plan: Some(plan),
+    };
+    let (owners, ownerless) = Box::pin(review_later_owners(&access, plan, &plan.objects)).await?;
+    ownerless.require_acceptance(spec).map_err(Error::refused)?;
+    let mut ctx = ctx.clone();
+    if owners != plan.strategy.kept_owners {
+        let mut plan = plan.clone();
+        plan.strategy.kept_owners = owners;
+        ctx.job = Arc::new(ctx.job.with_whole_plan(Arc::new(plan)));
+    }
+    let result = Box::pin(create(&ctx, access)).await?;
+    Ok(plan.attach_items(result, ownerless.items))
+}
+
+async fn create(ctx: &TaskContext, access: AccessMigration<'_>) -> Result<TaskResult> {
+    let (plan, spec) = (ctx.plan()?, &ctx.job.spec);
+    let access = AccessMigration {
+        plan: Some(plan),
+        ..access
     };
     let mut rules = Vec::new();
     let keeps_owners = !plan.strategy.kept_owners.is_empty();
@@ -66,6 +87,7 @@ pub(crate) async fn run(ctx: &TaskContext) -> Result<TaskResult> {
     } else {
         create_planned_objects(ctx).await?
     };
+    Box::pin(counters::restore_previous(ctx)).await?;
     Box::pin(extension_data::sync(ctx, &created)).await?;
     if !rules.is_empty() {
         access.apply(rules, ctx.lease_check()).await?;
@@ -102,9 +124,7 @@ async fn create_planned_objects(ctx: &TaskContext) -> Result<TaskResult> {
     }
     objects.extend(Box::pin(restricted_ddl::disabled_row_security(ctx)).await?);
     let tables = plan.tables.iter().map(TablePlan::definitions).collect();
-    let result = restricted_ddl::run(ctx, TaskKind::Objects, tables, objects).await?;
-    Box::pin(counters::restore_previous(ctx)).await?;
-    Ok(result)
+    restricted_ddl::run(ctx, TaskKind::Objects, tables, objects).await
 }
 
 async fn refresh(ctx: &TaskContext, objects: &mut Vec<SchemaObject>) -> Result<()> {
@@ -129,45 +149,54 @@ async fn refresh_sequence_values(ctx: &TaskContext, objects: &mut [SchemaObject]
 }
 
 /// Starts the scheduled jobs of a completed job, so that they cannot disturb its verification. After a
-/// cutover, they already run on the active side.
-pub(crate) async fn start_scheduled_jobs(ctx: &TaskContext) -> Result<()> {
-    if !ctx.job.spec.loads_live_database() {
-        return Ok(());
+/// cutover, they already run on the active side. Returns an item if a live job leaves them paused.
+pub(crate) async fn start_scheduled_jobs(ctx: &TaskContext) -> Result<Option<Item>> {
+    let spec = &ctx.job.spec;
+    if !spec.loads_live_database() {
+        return Ok(None);
     }
     let plan = ctx.whole_plan().await?;
-    if !may_have_scheduled_jobs(&plan) {
-        return Ok(());
-    }
-    let spec = &ctx.job.spec;
-    if spec.has_recovery_target() && Box::pin(has_undated_jobs(&*ctx.source()?, spec)).await? {
-        return Ok(());
-    }
-    // A copy that Sterna 0.2 planned has not announced that they stay paused.
-    if !spec.starts_scheduled_jobs() && plan.strategy.gates_every_harm {
-        return ctx.target()?.resume_passive_settings().await;
+    if !may_have_scheduled_jobs(&plan)
+        || (spec.has_recovery_target() && Box::pin(has_undated_jobs(&*ctx.source()?, spec)).await?)
+    {
+        return Ok(None);
     }
     let current = ctx.shared.contexts.fetch_current(ctx.lease.job, &ctx.job);
     if Box::pin(current).await?.has_switched {
-        return Ok(());
+        return Ok(None);
     }
-    ctx.target()?.start_scheduled_jobs(&plan.objects).await
+    // A copy that Sterna 0.2 planned has not announced that they stay paused.
+    let only_passive = !spec.starts_scheduled_jobs() && plan.strategy.gates_every_harm;
+    ctx.target()?
+        .start_scheduled_jobs(&plan.objects, only_passive)
+        .await?;
+    // Tables may have been excluded since planning.
+    let is_reported =
+        only_passive && spec.follow == FollowMode::Live && plan.objects.iter().any(is_scheduler);
+    let note = "events and pg_cron jobs stay paused, because the job hides or omits data";
+    Ok(is_reported.then(|| {
+        Item::omitted_definition("start of", "scheduled jobs", Reason::NotRequested).with_note(note)
+    }))
 }
 
 /// Adds a note if the job copies scheduled jobs and leaves them paused.
 pub(crate) fn note_paused_jobs(spec: &JobSpec, catalog: &mut Catalog) {
-    let is_scheduled = |object: &SchemaObject| {
-        (object.kind == "event" || object.title() == "extension pg_cron")
-            && spec.selects_object(object)
-    };
-    let note = "events and pg_cron jobs stay paused, so that they do not run twice; if the target \
-                replaces the source, add --start-scheduled-jobs";
+    let note = "without a cutover, events and pg_cron jobs stay paused, so that they do not run twice; \
+                if the target replaces the source, add --start-scheduled-jobs";
     if spec.loads_live_database()
         && !spec.starts_scheduled_jobs()
         && !is_other_product(&catalog.source, &catalog.target)
-        && catalog.objects.iter().any(is_scheduled)
+        && catalog
+            .objects
+            .iter()
+            .any(|object| is_scheduler(object) && spec.selects_object(object))
     {
         catalog.notes.push(note.to_owned());
     }
+}
+
+fn is_scheduler(object: &SchemaObject) -> bool {
+    object.kind == "event" || object.title() == "extension pg_cron"
 }
 
 fn may_have_scheduled_jobs(plan: &Plan) -> bool {
@@ -179,7 +208,7 @@ fn may_have_scheduled_jobs(plan: &Plan) -> bool {
 /// Returns a warning if opening a side has left jobs paused. An error would keep the clients waiting.
 pub(crate) async fn confirm_scheduled_jobs(plan: &Plan, side: &dyn Connector) -> TaskResult {
     if may_have_scheduled_jobs(plan)
-        && let Err(Error { failure, .. }) = side.start_scheduled_jobs(&plan.objects).await
+        && let Err(Error { failure, .. }) = side.start_scheduled_jobs(&plan.objects, false).await
     {
         let check = Check::warning("jobs-paused", CheckScope::Both, failure.code, failure.what)
             .means("scheduled jobs may run on neither side: start them on the active side");
