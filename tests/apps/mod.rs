@@ -120,7 +120,8 @@ async fn moves(from: Kind, targets: &[Kind]) {
     for &to in targets {
         let title = format!("{from:?} to {to:?}");
         let created = lab.database(to, "made").await;
-        lab.copy(&source, &created, cast_args(from, to)).await;
+        let args = [cast_args(from, to), lost_constraint_args(from)].concat();
+        lab.copy(&source, &created, &args).await;
         let created_title = format!("{title}, tables made");
         recorded_frameworks::assert_recorded_steps(
             &created,
@@ -143,6 +144,15 @@ async fn moves(from: Kind, targets: &[Kind]) {
 fn cast_args(from: Kind, to: Kind) -> &'static [&'static str] {
     match (from, to) {
         (Mariadb | Mysql9 | Sqlite, Postgres) => &["--cast", "tinyint(1)=boolean"],
+        _ => &[],
+    }
+}
+
+/// Returns the `--accept` options required for tables that Sterna creates. On SQLite, Django checks its
+/// JSON text with a function that is not translated.
+fn lost_constraint_args(from: Kind) -> &'static [&'static str] {
+    match from {
+        Sqlite => &["--accept=omitted-integrity:on shop_order"],
         _ => &[],
     }
 }

@@ -79,7 +79,10 @@ async fn a_backup_chain_keeps_a_key_to_another_database_and_its_cascades() {
     // A one-time copy beside the source does not constrain the source's parent.
     let refused = env.clone(&source, &target, &[]).run().await;
     let flag = "omitted-integrity:buyer on orders";
-    assert!(refused.code == 8 && refused.stderr.contains(flag), "{refused}");
+    assert!(
+        refused.code == 8 && refused.stderr.contains(flag),
+        "{refused}"
+    );
     env.clone(&source, &target, &["--accept", flag]).ok().await;
     accounts.script("DELETE FROM person").await;
     let is_kept = target.query_bool("SELECT count(*) = 4 FROM orders").await;
@@ -102,7 +105,10 @@ async fn a_key_that_the_target_cannot_create_stops_the_copy_until_it_can() {
     let flag = "omitted-integrity:buyer on orders";
     for _ in 0..2 {
         let stopped = env.clone(&source, &target, &[]).run().await;
-        assert!(stopped.code == 8 && stopped.stderr.contains(flag), "{stopped}");
+        assert!(
+            stopped.code == 8 && stopped.stderr.contains(flag),
+            "{stopped}"
+        );
     }
     for side in [&source, &target] {
         side.script("DELETE FROM orders").await;
@@ -248,6 +254,7 @@ async fn keys_that_the_account_cannot_disable_are_created_by_the_cutover() {
     let (dir, options) = (TestDir::new(), ["-x", "person"]);
     let planned = Sterna::new(dir.path(), &["plan", &source.url, &url])
         .args(&options)
+        .args(&["--accept", "omitted-integrity:buyer on orders"])
         .ok()
         .await;
     assert!(

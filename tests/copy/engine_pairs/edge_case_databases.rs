@@ -83,6 +83,28 @@ fn excluded_tables(from: Kind, to: Kind) -> Vec<&'static str> {
     all.map(|(name, _)| *name).collect()
 }
 
+/// Returns the options that accept the loss of constraints that the target engine cannot express.
+fn lost_constraints(from: Kind, to: Kind) -> Vec<&'static str> {
+    let mut options = Vec::new();
+    if from == Postgres {
+        options.extend([
+            "--accept=omitted-integrity:fk_notvalid_id_check on fk_notvalid",
+            "--accept=omitted-integrity:multi_unique_u1_key on multi_unique",
+            "--accept=omitted-integrity:pk_range_k_excl on pk_range",
+            "--accept=omitted-integrity:uniq_defer_pos_key on uniq_defer",
+            "--accept=omitted-integrity:uniq_nnd_a_key on uniq_nnd",
+        ]);
+    }
+    options.extend(match (from, to) {
+        (Postgres, Mariadb) => {
+            Some("--accept=omitted-integrity:uniq_partial_lower_idx on uniq_partial")
+        }
+        (Sqlite, Mariadb) => Some("--accept=omitted-integrity:uniq_part on uniq"),
+        _ => None,
+    });
+    options
+}
+
 /// Returns a glob pattern for a table name, with each special character replaced by `?`.
 fn glob_for_name(name: &str) -> String {
     let special = |c: char| "*?[]{}!\\".contains(c);
@@ -107,6 +129,7 @@ pub struct EdgeCaseSource {
     pub excluded: Vec<String>,
     /// Glob patterns that match the excluded tables.
     globs: Vec<String>,
+    target_kind: Kind,
 }
 
 impl EdgeCaseSource {
@@ -132,6 +155,7 @@ impl EdgeCaseSource {
             source,
             globs: left_out.iter().map(|name| glob_for_name(name)).collect(),
             excluded: left_out,
+            target_kind: to,
         }
     }
 
@@ -144,7 +168,7 @@ impl EdgeCaseSource {
     }
 
     pub fn accept_args(&self) -> Vec<&str> {
-        let mut args = Vec::new();
+        let mut args = lost_constraints(self.source.kind, self.target_kind);
         if self.source.kind == Postgres {
             args.extend(["--accept", "omitted-protection:rls"]);
             args.extend(["--accept", "omitted-rows:contents"]);
