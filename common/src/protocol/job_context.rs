@@ -65,7 +65,7 @@ pub struct JobContext {
     /// The tables that reverse replication excludes until they change. Workers must not cache them for
     /// the job that owns it.
     pub retained_tables: Vec<RetainedTable>,
-    /// The DDL baseline that a holder of the snapshot has reported. Workers must not cache it.
+    /// The checksums that were reported with the snapshot. Workers must not cache them.
     pub ddl_baseline: Option<String>,
     /// Notes on the tables that may be inconsistent. Workers must not cache them.
     pub inconsistency_notes: Vec<String>,

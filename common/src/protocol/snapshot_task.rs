@@ -33,7 +33,7 @@ pub enum SnapshotTask {
         ranges: Vec<KeyRange>,
     },
     /// Find out whether the source has changed since the snapshot, which is closed by now. The result
-    /// `Noted` stands for [`SourceActivity::Unknown`] and names the tables that DDL may have replaced.
+    /// `Noted` stands for [`SourceActivity::Unknown`] and names the tables whose checksums have changed.
     Probe {
         mark: Option<WriteCounters>,
         /// Time for which to watch a changed source for further writes; `None` to skip watching.
@@ -111,7 +111,7 @@ pub enum SourceActivity {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SnapshotResult {
-    /// A holder that cannot prove the identity of its tables adds its DDL baseline.
+    /// The worker that takes a snapshot adds the checksums of the tables that it does not cover.
     Opened(OpenedSnapshot, Option<String>),
     /// The worker cannot open the same snapshot as the others.
     NotImported,

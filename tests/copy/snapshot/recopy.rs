@@ -154,11 +154,7 @@ async fn ddl_after_the_snapshot_neither_waits_nor_empties_a_table() {
             let is_warned = finished.json()["notes"]
                 .to_string()
                 .contains("may be inconsistent");
-            assert_eq!(
-                is_warned,
-                kind == Kind::Mariadb && name == "extend",
-                "{finished}"
-            );
+            assert!(!is_warned, "{finished}");
             assert_balanced(&restore(&lab, &archive).await).await;
         }
     }
@@ -271,6 +267,46 @@ async fn a_changed_myisam_table_is_not_reported_as_part_of_the_snapshot() {
         strict.code == 1 && strict.to_string().contains("ST2005"),
         "{strict}"
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_write_before_the_first_read_of_an_uncovered_table_is_noticed() {
+    let lab = TestEnv::new(&[]).await.expect("available");
+    let foreign = "CREATE EXTENSION postgres_fdw; CREATE SCHEMA remote; ALTER TABLE entry SET SCHEMA remote; \
+        CREATE SERVER own FOREIGN DATA WRAPPER postgres_fdw OPTIONS (host '127.0.0.1', port '{port}', dbname 'bank'); \
+        CREATE USER MAPPING FOR PUBLIC SERVER own OPTIONS (user 'postgres', password_required 'false'); \
+        CREATE TABLE entry (LIKE remote.entry) PARTITION BY LIST (account); GRANT SELECT ON entry TO auditor; \
+        CREATE FOREIGN TABLE far PARTITION OF entry DEFAULT SERVER own OPTIONS (schema_name 'remote', table_name 'entry')";
+    let double = [
+        "UPDATE account SET balance = balance * 2",
+        "UPDATE entry SET amount = amount * 2",
+    ];
+    for kind in [Kind::Mariadb, Kind::Postgres] {
+        let bank = Bank::open(&lab, kind).await.expect("available");
+        transfer(&bank.db, 1, 2).await;
+        let setup = match kind {
+            Kind::Postgres => foreign.replace("{port}", &bank.postgres().port.to_string()),
+            _ => "ALTER TABLE entry ENGINE = Aria".to_owned(),
+        };
+        bank.db.exec(&[setup]).await;
+        // A job that has not created its tables takes no second snapshot.
+        let copy = lab.database(Kind::Sqlite, "early").await;
+        copy.exec(&[
+            "CREATE TABLE account (id integer PRIMARY KEY, balance integer, owner text)",
+            "CREATE TABLE entry (account integer, amount integer)",
+        ])
+        .await;
+        let verb = ["clone", "--target-mode=append", "-t=account", "-t=entry"];
+        let clone = bank.command(&lab, &verb, &copy.url);
+        let (running, hold) = held_midway(clone, "worker-before-begin").await;
+        bank.db.exec(&double).await;
+        hold.release();
+        let refused = running.finish(short_wait()).await;
+        assert!(
+            refused.code == 1 && refused.to_string().contains("ST2005"),
+            "{refused}"
+        );
+    }
 }
 
 /// With a binlog, a snapshot keeps its metadata locks, and `LOCK TABLES` would cost a new one.

@@ -1,10 +1,10 @@
 //! The evidence by which a snapshot judges DDL, and DDL after which a job needs a new plan.
 
 use test_support::oracle::row_diff;
-use test_support::processes::sterna_command::{Sterna, short_wait};
+use test_support::processes::sterna_command::{CommandOutput, short_wait};
 use test_support::test_env::{Kind, TestEnv};
 
-use super::bank_fixture::{Bank, PASSWORD, assert_balanced, held_midway, restore, transfer};
+use super::bank_fixture::{Bank, assert_balanced, held_midway, restore, transfer};
 use super::recopy::{BACKUP, change_midway};
 
 const ELSEWHERE: &str = "ALTER TABLE batch.entry COMMENT 'altered'";
@@ -12,8 +12,17 @@ const ELSEWHERE: &str = "ALTER TABLE batch.entry COMMENT 'altered'";
 const EXCHANGE: &str = "DELETE FROM batch.entry; INSERT INTO batch.entry SELECT * FROM entry; \
     ALTER TABLE batch.entry EXCHANGE PARTITION p0 WITH TABLE entry; DELETE FROM batch.entry";
 
+fn assert_proven(finished: &CommandOutput) {
+    finished.expect_ok();
+    for table in [0, 1] {
+        // A new snapshot of the idle source proves even more.
+        let proof = &finished.json()["tables"][table]["proof"];
+        assert!(proof == "snapshot" || proof == "unchanged", "{finished}");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_proves_its_tables_or_reports_them() {
+async fn a_snapshot_proves_its_tables_with_any_privileges() {
     let lab = TestEnv::new(&[]).await.expect("available");
     for kind in [Kind::Mariadb, Kind::Mysql9] {
         let Some(bank) = Box::pin(Bank::open_with(&lab, kind, &[])).await else {
@@ -24,37 +33,35 @@ async fn a_snapshot_proves_its_tables_or_reports_them() {
             "CREATE TABLE batch.entry (account integer NOT NULL, amount integer NOT NULL) PARTITION BY HASH (account) PARTITIONS 1",
         ]).await;
         transfer(&bank.db, 1, 2).await;
-        let target = lab.database(Kind::Sqlite, "checked").await;
-        let check = Sterna::new(lab.dir.path(), &["check", &bank.url, &target.url]);
-        let checked = check.env("STERNA_SOURCE_PASSWORD", PASSWORD).run().await;
-        assert!(checked.stdout.contains("snapshot-ddl"), "{checked}");
+        // The application's DDL on other tables never ends.
+        let copy = lab.database(Kind::Sqlite, "busy").await;
+        let clone = bank.command(&lab, &["clone"], &copy.url);
+        let (mut running, hold) = held_midway(clone, "worker-before-begin").await;
+        bank.db.exec(&[ELSEWHERE]).await;
+        hold.release();
+        let application = async {
+            while running.is_running() {
+                bank.db.exec(&[ELSEWHERE]).await;
+            }
+        };
+        let ended = tokio::time::timeout(short_wait(), Box::pin(application)).await;
+        assert!(ended.is_ok(), "{}", running.err());
+        assert_proven(&running.finish(short_wait()).await);
+        assert_balanced(&copy).await;
+
         let binlog = "REPLICATION SLAVE, REPLICATION CLIENT";
         let extend = "ALTER TABLE entry ADD note int FIRST, ADD INDEX (amount)";
-        let mut steps = vec![("USAGE", ELSEWHERE, "as_copied")];
-        steps.extend((kind == Kind::Mariadb).then_some(("PROCESS", EXCHANGE, "snapshot")));
-        steps.extend([(binlog, EXCHANGE, "snapshot"), (binlog, extend, "snapshot")]);
-        for (step, (privileges, ddl, proof)) in steps.into_iter().enumerate() {
+        let mut steps = vec![("USAGE", EXCHANGE)];
+        steps.extend((kind == Kind::Mariadb).then_some(("PROCESS", EXCHANGE)));
+        steps.extend([(binlog, EXCHANGE), (binlog, extend)]);
+        for (step, (privileges, ddl)) in steps.into_iter().enumerate() {
             let grant = format!("GRANT {privileges} ON *.* TO auditor");
             bank.db
                 .exec(&["REVOKE PROCESS ON *.* FROM auditor", &grant])
                 .await;
             let archive = format!("file://{}", lab.dir.file(&format!("{kind:?}-{step}")));
             let backup = bank.command(&lab, BACKUP, &archive).args(&["--snapshot"]);
-            let json = change_midway(&bank, backup, &[ddl]).await.json();
-            // A new snapshot of the idle source proves even more.
-            let found = json["tables"][1]["proof"].as_str().expect("a proof");
-            assert!(
-                found == proof || (proof, found) == ("snapshot", "unchanged"),
-                "{ddl}: {json}"
-            );
-            let shown = Sterna::new(lab.dir.path(), &["backup", "show", &archive])
-                .ok()
-                .await;
-            assert_eq!(
-                shown.stdout.contains("may be inconsistent"),
-                proof == "as_copied",
-                "{shown}"
-            );
+            assert_proven(&change_midway(&bank, backup, &[ddl]).await);
             assert_balanced(&restore(&lab, &archive).await).await;
         }
     }

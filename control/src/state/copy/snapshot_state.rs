@@ -61,10 +61,10 @@ pub(crate) struct SnapshotState {
     /// Whether partitions were rewritten in place, which the ledger does not show.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) has_rewritten: bool,
-    /// The source's record of the snapshot's start, if a holder cannot prove the identity of its tables.
+    /// The checksums that the tables outside the snapshot had before it. Only workers parse them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) ddl_baseline: Option<String>,
-    /// Tables that DDL may have replaced without a read noticing.
+    /// Tables that differ from `ddl_baseline`.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) unproven: BTreeSet<TableNo>,
 }

@@ -83,7 +83,7 @@ use self::load::{
 };
 use self::preflight::{constraint_violations, same_database};
 use self::read::reader::{self, row_count};
-use self::read::{checksum, key_sampling, snapshot, source_write_detection, table_identity};
+use self::read::{checksum, key_sampling, snapshot, source_write_detection};
 
 /// A connector for one MySQL or MariaDB database.
 #[derive(Clone)]
@@ -186,15 +186,8 @@ impl Connector for MysqlConnector {
         source_write_detection::read_write_marker(&mut session).await
     }
 
-    async fn unproven_tables(
-        &self,
-        baseline: &str,
-        tables: &[&TableSchema],
-    ) -> Result<Vec<String>> {
-        Box::pin(table_identity::unproven_tables(
-            &self.host, baseline, tables,
-        ))
-        .await
+    async fn checksum_outside_snapshots(&self, request: &ReadRequest) -> Result<Option<String>> {
+        Box::pin(source_write_detection::checksum_table(&self.host, request)).await
     }
 
     async fn row_evaluator(&self) -> Result<Box<dyn RowEvaluator>> {
@@ -280,7 +273,14 @@ impl Connector for MysqlConnector {
         ))
     }
 
-    async fn start_scheduled_jobs(&self, objects: &[SchemaObject]) -> Result<()> {
+    async fn start_scheduled_jobs(
+        &self,
+        objects: &[SchemaObject],
+        only_passive: bool,
+    ) -> Result<()> {
+        if only_passive {
+            return Ok(());
+        }
         cutover::events::start_migrated(&self.host, objects).await
     }
 
@@ -333,8 +333,7 @@ impl Connector for MysqlConnector {
     }
 
     async fn advance_counters(&self, floors: &[CounterFloor<'_>]) -> Result<()> {
-        ddl::auto_increment::advance_to_floors(&self.host, floors).await?;
-        cutover::sequences::advance_past_rows(&self.host, floors).await
+        cutover::sequences::advance_counters(&self.host, floors).await
     }
 
     async fn sequences(&self, role: Role, _: bool) -> Result<Vec<Sequence>> {

@@ -163,6 +163,13 @@ impl Connector for Postgres {
         Ok(source_write_detection::read_write_marker(&mut session).await?)
     }
 
+    async fn checksum_outside_snapshots(&self, request: &ReadRequest) -> Result<Option<String>> {
+        Box::pin(source_write_detection::checksum_foreign_rows(
+            &self.host, request,
+        ))
+        .await
+    }
+
     fn row_versions(&self) -> Option<&dyn RowVersionScanner> {
         Some(&self.host)
     }
@@ -266,14 +273,9 @@ impl Connector for Postgres {
         Ok(&self.host)
     }
 
-    async fn resume_passive_settings(&self) -> Result<()> {
+    async fn start_scheduled_jobs(&self, _: &[SchemaObject], only_passive: bool) -> Result<()> {
         let mut session = self.host.open_new(Role::Target, PgPurpose::Ddl).await?;
-        ddl::extension_data::schedulers::resume_passive(&mut session).await
-    }
-
-    async fn start_scheduled_jobs(&self, _: &[SchemaObject]) -> Result<()> {
-        let mut session = self.host.open_new(Role::Target, PgPurpose::Ddl).await?;
-        ddl::extension_data::schedulers::resume(&mut session).await
+        ddl::extension_data::schedulers::resume(&mut session, only_passive).await
     }
 
     async fn refresh(&self, objects: &mut Vec<SchemaObject>, spec: &JobSpec) -> Result<()> {

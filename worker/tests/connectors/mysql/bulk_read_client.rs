@@ -264,6 +264,7 @@ async fn snapshot_sessions_survive_an_abandoned_compressed_read() {
         fixture.run(&[INSERT, large]).await;
         let source = connector(&url(&fixture, "root", "?compress=on"), "");
         let request = SnapshotRequest {
+            guarded: Vec::new(),
             sessions: 1,
             import: None,
             protected: vec![scan(&fixture, 0).table],

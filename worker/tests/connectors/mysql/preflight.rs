@@ -381,7 +381,7 @@ async fn cdc_requires_the_binlog() {
     assert!(bad.fixes[0].contains("--log-bin"), "{bad:#?}");
     let bad = scenario(FollowMode::Auto).failing_checks().await;
     let names = Vec::from_iter(bad.iter().map(|bad| (&*bad.name, bad.grade)));
-    assert_eq!(names, [("binary-log", Warning), ("snapshot-ddl", Warning)]);
+    assert_eq!(names, [("binary-log", Warning)]);
     for bad in &bad {
         assert!(!bad.means.is_empty() && bad.code.is_some(), "{bad:#?}");
         assert!(!bad.fixes.is_empty(), "{bad:#?}");

@@ -95,25 +95,14 @@ impl Job {
         let Some(plan) = &self.plan else {
             return Vec::new();
         };
-        let name = |no: &TableNo| plan.table(*no).source.full_name();
-        let mut notes = Vec::from_iter(self.snapshot.unstable.iter().map(|no| {
+        let tables = self.snapshot.unstable.union(&self.snapshot.unproven);
+        Vec::from_iter(tables.map(|no| {
             format!(
-                "{}: may be inconsistent: snapshots do not cover non-transactional tables or foreign partitions, and \
-                 this table was written to during the copy",
-                name(no)
+                "{}: may be inconsistent: the table may have changed during the copy in a way that the \
+                 snapshot does not cover, as with a write to a non-transactional table",
+                plan.table(*no).source.full_name()
             )
-        }));
-        let unproven = match self.snapshot.unproven.len() {
-            0 => return notes,
-            count if count == plan.tables.len() => "all tables".to_owned(),
-            _ => Vec::from_iter(self.snapshot.unproven.iter().map(name)).join(", "),
-        };
-        notes.push(format!(
-            "{unproven}: may be inconsistent: the source server ran DDL during the copy, and the account cannot \
-             see whether that replaced a table, column or table partition; `sterna check` names the \
-             missing privileges (snapshot-ddl)"
-        ));
-        notes
+        }))
     }
 
     pub(crate) fn snapshot_ddl_baseline(&self) -> Option<String> {

@@ -137,15 +137,10 @@ pub trait Connector: Send + Sync {
         None
     }
 
-    /// Returns the full names of those `tables` that DDL may have replaced, unnoticed by their reads,
-    /// since a [`Snapshot::ddl_baseline`].
-    async fn unproven_tables(
-        &self,
-        baseline: &str,
-        tables: &[&TableSchema],
-    ) -> Result<Vec<String>> {
-        let _ = baseline;
-        Ok(tables.iter().map(|table| table.full_name()).collect())
+    /// Returns a checksum of the table's current rows that snapshots do not cover, or `None` if they
+    /// cover all.
+    async fn checksum_outside_snapshots(&self, _: &ReadRequest) -> Result<Option<String>> {
+        Ok(None)
     }
 
     /// Counts the rows of a target table, up to the limit `limit`.
@@ -277,7 +272,7 @@ pub trait Connector: Send + Sync {
 
     /// Returns the target's counters that are below their floors or would repeat a value of their column.
     async fn lagging_counters(&self, floors: &[CounterFloor<'_>]) -> Result<Vec<LaggingCounter>> {
-        let tables = Vec::from_iter(floors.iter().map(|(table, _)| *table));
+        let tables = Vec::from_iter(floors.iter().map(|floor| floor.table));
         Ok(LaggingCounter::among(
             floors,
             self.next_values(&tables).await?,
@@ -467,13 +462,13 @@ pub trait Connector: Send + Sync {
     }
 
     /// Starts the scheduled jobs among a job's `objects`, which were created paused. Opening a write
-    /// block does that too.
-    async fn start_scheduled_jobs(&self, _objects: &[SchemaObject]) -> Result<()> {
-        Ok(())
-    }
-
-    /// Switches the paused settings back on that run nothing by themselves, such as pg_partman's.
-    async fn resume_passive_settings(&self) -> Result<()> {
+    /// block does that too. `only_passive` selects the settings that run nothing by themselves, such as
+    /// pg_partman's.
+    async fn start_scheduled_jobs(
+        &self,
+        _objects: &[SchemaObject],
+        _only_passive: bool,
+    ) -> Result<()> {
         Ok(())
     }
 

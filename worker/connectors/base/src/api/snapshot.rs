@@ -19,6 +19,9 @@ pub struct SnapshotRequest {
     /// Tables to lock against changes that would invalidate the snapshot, until
     /// [`Snapshot::unlock_protected`].
     pub protected: Vec<TableSchema>,
+    /// Tables that may stay locked until the snapshot ends, if nothing else can prove that DDL has not
+    /// replaced them.
+    pub guarded: Vec<TableSchema>,
     /// Tables whose writers may be blocked briefly to synchronize the sessions.
     pub lockable: Vec<TableSchema>,
 }
@@ -38,12 +41,6 @@ pub trait Snapshot: Send + Sync {
 
     /// Returns the identifier by which other workers can import the snapshot while it is open.
     fn export(&self) -> Option<String> {
-        None
-    }
-
-    /// Returns the argument of `Connector::unproven_tables`, or `None` if each read proves that its
-    /// table and columns are those of the snapshot.
-    fn ddl_baseline(&self) -> Option<String> {
         None
     }
 

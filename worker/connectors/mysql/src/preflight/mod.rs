@@ -25,7 +25,7 @@ use connector_base::{CheckRequest, Result, Role};
 
 pub(crate) use self::check_context::PROBE_NAME;
 use self::check_context::{MysqlCheckContext, open_check_session};
-use crate::connection::amazon_rds;
+use crate::connection::amazon_rds::Hosting;
 use crate::connection::session::MysqlHost;
 
 /// Runs all preflight checks for the server's role as source or target.
@@ -34,7 +34,7 @@ pub(crate) async fn run_checks(host: &MysqlHost, request: &CheckRequest) -> Vec<
         Role::Source => CheckScope::Source,
         Role::Target => CheckScope::Target,
     };
-    let session = match open_check_session(host, request.role).await {
+    let mut session = match open_check_session(host, request.role).await {
         Ok(session) => session,
         // The caller reports the same connection failure in the `reachable` check.
         Err(error) => return vec![check_not_run("version", end, error)],
@@ -43,6 +43,7 @@ pub(crate) async fn run_checks(host: &MysqlHost, request: &CheckRequest) -> Vec<
         host,
         request,
         side: end,
+        hosting: Hosting::detect(&mut session).await,
         session,
     };
     let mut checks = server::run_server_checks(&mut ctx).await;
@@ -50,19 +51,11 @@ pub(crate) async fn run_checks(host: &MysqlHost, request: &CheckRequest) -> Vec<
         Role::Source => {
             checks.extend(source::run_source_checks(&mut ctx).await);
             checks.extend(binlog_checks::run_binlog_checks(&mut ctx).await);
-            let lock_waits = source::check_snapshot_locks(&mut ctx, &checks).await;
-            let ddl = Box::pin(source::check_snapshot_ddl(&mut ctx, &checks)).await;
-            checks.extend(lock_waits.into_iter().chain(ddl));
+            checks.extend(source::check_snapshot_locks(&mut ctx, &checks).await);
         }
         Role::Target => checks.extend(target::run_target_checks(&mut ctx).await),
     }
     checks.extend(trigger_definer::predict(request, end));
-    let has_fixes = checks.iter().any(|check| !check.fixes.is_empty());
-    if has_fixes && amazon_rds::is_rds(&mut ctx.session).await {
-        for check in &mut checks {
-            amazon_rds::adapt_remedies(&mut check.fixes);
-        }
-    }
     checks
 }
 
@@ -84,11 +77,13 @@ pub(crate) async fn check_definers(
         objects,
         other: None,
     };
+    let mut session = open_check_session(host, Role::Target).await?;
     let mut ctx = MysqlCheckContext {
         host,
         request: &request,
         side: CheckScope::Target,
-        session: open_check_session(host, Role::Target).await?,
+        hosting: Hosting::detect(&mut session).await,
+        session,
     };
     Box::pin(object_privileges::check_lost_definers(&mut ctx)).await
 }

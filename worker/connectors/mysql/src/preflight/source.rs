@@ -15,12 +15,10 @@ use connector_base::{Probed, Result};
 
 use super::check_context::{MysqlCheckContext, is_privilege_error};
 
-use crate::cdc::schema_trace::ddl_scan::DdlScan;
 use crate::connection::lock_probe::ALWAYS_PROBED_MAX;
 use crate::connection::quote::{database_of, quote_ident, table_name};
 use crate::connection::replica_status::is_replica;
 use crate::connection::server_variables::current_account;
-use crate::read::table_identity::{has_dictionary, read_storage_ids};
 
 pub(crate) async fn run_source_checks(ctx: &mut MysqlCheckContext<'_>) -> Vec<Check> {
     let mut checks = Vec::new();
@@ -99,43 +97,6 @@ fn reads_snapshot(ctx: &MysqlCheckContext<'_>, checks: &[Check]) -> bool {
         && checks
             .iter()
             .any(|check| check.code == Some(Code::LogUnusable))
-}
-
-/// Warns if a snapshot cannot prove that DDL has kept its tables.
-pub(crate) async fn check_snapshot_ddl(
-    ctx: &mut MysqlCheckContext<'_>,
-    checks: &[Check],
-) -> Option<Check> {
-    if !reads_snapshot(ctx, checks) {
-        return None;
-    }
-    let scan = Box::pin(DdlScan::at_end(ctx.host, &mut ctx.session)).await;
-    if scan.is_ok_and(|it| it.is_some()) {
-        return None;
-    }
-    let account = current_account(&mut ctx.session).await.ok()?;
-    let lacks_ids = read_storage_ids(&mut ctx.session, ctx.host)
-        .await
-        .ok()?
-        .is_empty();
-    let effect = if lacks_ids {
-        "after an ALTER TABLE in any database during the copy, all tables are reported as possibly inconsistent; \
-         without PROCESS, an EXCHANGE PARTITION that is already running when the copy starts is not detected"
-    } else {
-        "a table that is altered during the copy is reported as possibly inconsistent"
-    };
-    let found = "the account cannot read the server's DDL from the binlog";
-    let mut check = ctx
-        .warning("snapshot-ddl", Code::CheckFound, found)
-        .means(effect);
-    if lacks_ids && !has_dictionary(&ctx.session) {
-        check = check.fix(format!(
-            "GRANT PROCESS ON *.* TO {account}; -- limits this to the altered tables, if the server has at most 2,000"
-        ));
-    }
-    Some(check.fix(format!(
-"GRANT REPLICATION SLAVE, REPLICATION CLIENT ON *.* TO {account}; -- needs an unfiltered binlog of any format"
-)))
 }
 
 /// Warns if a snapshot will lock more tables than each poll for lock waits examines.

@@ -8,4 +8,4 @@ mod logged_ddl;
 pub(crate) mod reader;
 pub(crate) mod snapshot;
 pub(crate) mod source_write_detection;
-pub(crate) mod table_identity;
+mod table_identity;

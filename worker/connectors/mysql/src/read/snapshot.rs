@@ -7,6 +7,8 @@
 //! MariaDB with a binlog keeps the locks until the transaction ends. There, an additional session reads the protected
 //! tables and is then closed.
 //!
+//! A guarded table stays locked if [`TableIdentities`] has no other evidence for it.
+//!
 //! Non-transactional tables are read in sessions of their own. A snapshot does not cover them, and a transaction that has
 //! read an Aria table cannot set a savepoint.
 
@@ -50,6 +52,7 @@ const LOCK_MS: u64 = 1_000;
 const POSITION_ATTEMPTS: u32 = 200;
 const IDLE_ATTEMPTS: u32 = 20;
 const POSITION_READINGS: usize = 3;
+const LOCKS_PER_ROUND_TRIP: usize = 64;
 const BEGIN: &str = "START TRANSACTION WITH CONSISTENT SNAPSHOT, READ ONLY";
 
 /// A pooled session.
@@ -72,6 +75,8 @@ pub(crate) struct MysqlSnapshot {
     is_synchronized: bool,
     /// Whether the server keeps metadata locks until the transaction ends.
     keeps_locks: bool,
+    /// The tables that every session keeps locked until its end.
+    guarded: Vec<TableSchema>,
     /// Background tasks that run the queries, so that cancelling a read does not lose its session.
     reads: Mutex<JoinSet<()>>,
 }
@@ -83,21 +88,19 @@ pub(crate) async fn open_snapshot(
     let mut session = host.open_new(Role::Source, SessionUse::Read).await?;
     let identities = Arc::new(Box::pin(TableIdentities::read(&mut session, host)).await?);
     // Take half, because other workers are opening their sessions at the same time.
-    let spare = capacity::server_capacity(&mut session)
-        .await?
-        .spare_connections();
+    let capacity = capacity::server_capacity(&mut session).await?;
+    let spare = capacity.spare_connections();
     let spare = (spare.unwrap_or(i64::MAX) - i64::from(host.pool.reserved_connections())) / 2;
     let keeps_locks = session.info.mariadb
         && session.query_value("SELECT @@log_bin").await?.as_deref() == Some("1");
     drop(session);
-    let mut conns = vec![connect(host).await?];
-    let more = 1..i64::from(request.sessions).min(spare + 1);
-    conns.extend(
-        join_all(more.map(|_| connect(host)))
-            .await
-            .into_iter()
-            .flatten(),
-    );
+    let needs_lock = |table: &&TableSchema| identities.needs_lock(table);
+    let guarded = Vec::from_iter(request.guarded.iter().filter(needs_lock).cloned());
+    let mut locked = Vec::from_iter(request.protected.iter().filter(needs_lock).cloned());
+    locked.extend_from_slice(&guarded);
+    *identities.locked.lock().await = locked.iter().map(TableSchema::place).collect();
+    let holder = lock_in_advance(host, &locked).await?;
+    let mut conns = connect_up_to(host, i64::from(request.sessions).min(spare + 1)).await?;
     let (wanted, has_protected) = (conns.len(), !request.protected.is_empty());
     if keeps_locks && has_protected {
         conns.extend(connect(host).await.ok());
@@ -114,6 +117,9 @@ pub(crate) async fn open_snapshot(
     if !is_synchronized {
         conns.truncate(wanted);
     }
+    for conn in &mut conns {
+        lock_tables(conn, host, &guarded).await?;
+    }
     let mut successors = None;
     if conns.len() > wanted {
         successors = Some(new_pool(conns.split_off(1), keeps_locks).await?);
@@ -121,24 +127,71 @@ pub(crate) async fn open_snapshot(
     if has_protected {
         for conn in &mut conns {
             conn.start("SAVEPOINT unlocked").await?;
-            for table in request
-                .protected
-                .iter()
-                .filter(|table| !table.non_transactional)
-            {
+            let protected = request.protected.iter();
+            for table in protected.filter(|table| !table.non_transactional) {
                 lock_definition(conn, host, table).await?;
             }
         }
     }
+    if let Some(mut holder) = holder {
+        // Success proves that the locks were held until now.
+        holder.start("ROLLBACK").await?;
+    }
     Ok(MysqlSnapshot {
         host: host.clone(),
         identities,
-        pool: new_pool(conns, keeps_locks || has_protected).await?,
+        pool: new_pool(conns, keeps_locks || has_protected || !guarded.is_empty()).await?,
         successors,
         is_synchronized,
         keeps_locks,
+        guarded,
         reads: Mutex::default(),
     })
+}
+
+/// Opens one connection, and as many more as the server accepts.
+async fn connect_up_to(host: &MysqlHost, count: i64) -> Result<Vec<TextProtocolClient>> {
+    let first = connect(host).await?;
+    let more = join_all((1..count).map(|_| connect(host))).await;
+    Ok([first]
+        .into_iter()
+        .chain(more.into_iter().flatten())
+        .collect())
+}
+
+/// Returns a session that locks the tables until the snapshot's sessions do, because starting a
+/// transaction releases a session's locks.
+async fn lock_in_advance(
+    host: &MysqlHost,
+    tables: &[TableSchema],
+) -> Result<Option<TextProtocolClient>> {
+    if tables.is_empty() {
+        return Ok(None);
+    }
+    let mut holder = connect(host).await?;
+    holder.start("START TRANSACTION READ ONLY").await?;
+    lock_tables(&mut holder, host, tables).await?;
+    Ok(Some(holder))
+}
+
+/// Takes the tables' metadata locks without reading a row.
+async fn lock_tables(
+    link: &mut TextProtocolClient,
+    host: &MysqlHost,
+    tables: &[TableSchema],
+) -> Result<()> {
+    let lock = |table| {
+        format!(
+            "SELECT 1 FROM {} LIMIT 0",
+            table_name(&host.database, table)
+        )
+    };
+    for chunk in tables.chunks(LOCKS_PER_ROUND_TRIP) {
+        let locks = Vec::from_iter(chunk.iter().map(lock));
+        link.run_statements(&locks, limits::TRANSFER_DEADLINE_MS)
+            .await?;
+    }
+    Ok(())
 }
 
 async fn new_pool(
@@ -460,10 +513,6 @@ impl Snapshot for MysqlSnapshot {
         self.is_synchronized || self.sessions() == 1
     }
 
-    fn ddl_baseline(&self) -> Option<String> {
-        self.identities.baseline()
-    }
-
     async fn read(&self, request: ReadRequest) -> Result<Box<dyn SourceReader>> {
         if request.table.non_transactional {
             return Ok(Box::new(MysqlReader::open(&self.host, &request).await?));
@@ -493,6 +542,8 @@ impl Snapshot for MysqlSnapshot {
     }
 
     async fn unlock_protected(&mut self) -> Result<()> {
+        *self.identities.locked.lock().await =
+            self.guarded.iter().map(TableSchema::place).collect();
         if let Some(successors) = self.successors.take() {
             self.pool = successors;
             return Ok(());
@@ -506,8 +557,13 @@ impl Snapshot for MysqlSnapshot {
         }
         for link in &mut links {
             link.start("ROLLBACK TO SAVEPOINT unlocked").await?;
+            if !self.keeps_locks {
+                // Report only the locks that remain.
+                link.watch.set_idle();
+                lock_tables(link, &self.host, &self.guarded).await?;
+            }
         }
-        self.pool = new_pool(links, self.keeps_locks).await?;
+        self.pool = new_pool(links, self.keeps_locks || !self.guarded.is_empty()).await?;
         Ok(())
     }
 

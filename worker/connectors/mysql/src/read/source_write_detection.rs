@@ -14,11 +14,13 @@
 use std::time::Duration;
 
 use common::schema::WriteCounters;
-use connector_base::Result;
 use connector_base::shared::connection::query_batch::QueryBatch;
+use connector_base::shared::read::row_count::deadline_ms;
+use connector_base::{ReadRequest, Result, Role};
 use tokio::time::sleep;
 
-use crate::connection::session::MysqlSession;
+use crate::connection::quote::table_name;
+use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
 use crate::error::MysqlError;
 
 pub(super) const COUNTERS_QUERY: &str =
@@ -43,6 +45,26 @@ pub(crate) async fn read_write_marker(session: &mut MysqlSession) -> Result<Opti
         return Ok(None);
     };
     Ok(Some(WriteCounters(format!("{counter} since {started}"))))
+}
+
+/// Implements `Connector::checksum_outside_snapshots`. `UPDATE_TIME` would be cheaper, but has whole
+/// seconds, and MEMORY and CSV tables have none.
+pub(crate) async fn checksum_table(
+    host: &MysqlHost,
+    request: &ReadRequest,
+) -> Result<Option<String>> {
+    if !request.table.non_transactional {
+        return Ok(None);
+    }
+    let mut session = host.open(Role::Source, SessionUse::Read).await?;
+    let sql = format!(
+        "CHECKSUM TABLE {}",
+        table_name(&host.database, &request.table)
+    );
+    let rows = session
+        .query_with_timeout(&sql, deadline_ms(request))
+        .await?;
+    Ok(rows.concat().pop().flatten())
 }
 
 /// Extracts the next transaction ID from `SHOW ENGINE INNODB STATUS`, or returns `None` if a write

@@ -4,31 +4,29 @@
 //! a swapped one, a dropped or exchanged table partition, or on MariaDB a column that was replaced
 //! instantly. Each read uses the first evidence that applies:
 //!
-//! 1. InnoDB's table identifiers, with the `CREATE_TIME` that `ALTER TABLE` resets.
-//! 2. The DDL in the binlog.
-//! 3. `CREATE_TIME` and the server's statement counters. These can miss a replacement, so
-//!    [`unproven_tables`] names the tables that may have depended on them.
+//! 1. A metadata lock that the snapshot has held from its start.
+//! 2. `CREATE_TIME`, if the server has counted no `ALTER TABLE` or `RENAME TABLE`.
+//! 3. InnoDB's table identifiers, with the `CREATE_TIME` that `ALTER TABLE` resets.
+//! 4. The DDL in the binlog.
+//!
+//! Without evidence, the read invalidates the snapshot, and the next one locks the table.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use common::base::error_code::{Code, ErrorClass};
+use common::base::error_code::ErrorClass;
 use common::schema::{TableRef, TableSchema};
 use connector_base::api::snapshot::{snapshot_lost_error, table_invalidated_error};
 use connector_base::{Error, Result, Role};
-use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 use tokio::time::sleep;
 
 use super::logged_ddl::SnapshotDdl;
 use super::source_write_detection::{COUNTERS_QUERY, none_if_rejected};
 use crate::connection::bulk_read_client::TextProtocolClient;
-use crate::connection::quote::{database_of, quote_ident, table_name, text_literal};
+use crate::connection::quote::{database_of, text_literal};
 use crate::connection::session::{MysqlHost, MysqlSession, SessionUse, TextRow};
-use crate::error::LOCK_WAIT_TIMEOUT;
 
-/// The number of rows in which an altered table is searched for a replaced column.
-const SAMPLE_ROWS: u32 = 10_000;
 /// Each lookup of an identifier lists all tables of the server, so larger servers do without.
 const STORAGE_TABLES_MAX: u32 = 2_000;
 const STORAGE_TABLES: &str = "information_schema.innodb_sys_tables";
@@ -37,7 +35,7 @@ const STORAGE_NAME: &str = "SUBSTRING_INDEX(name, '#', 1)";
 const STORAGE_ID: &str = "SUM(CRC32(CONCAT(name, ' ', table_id)))";
 
 /// The server's statement counters.
-#[derive(PartialEq, Serialize, Deserialize)]
+#[derive(PartialEq)]
 struct DdlCounters {
     alters: Option<String>,
     renames: Option<String>,
@@ -49,14 +47,6 @@ impl DdlCounters {
         let [alters, renames] = [1, 3].map(|at: usize| cells.get(at).cloned().flatten());
         Self { alters, renames }
     }
-}
-
-/// The state of the server when a snapshot began.
-#[derive(Serialize, Deserialize)]
-struct DdlBaseline {
-    counters: DdlCounters,
-    unix_seconds: u64,
-    has_storage_ids: bool,
 }
 
 struct TableIdentity {
@@ -77,13 +67,13 @@ struct TableIdentity {
 pub(crate) struct TableIdentities {
     host: MysqlHost,
     tables: BTreeMap<TableRef, TableIdentity>,
-    baseline: DdlBaseline,
+    counters: DdlCounters,
     logged: Option<SnapshotDdl>,
     /// Since MySQL 8.0, a snapshot covers `information_schema`, and a rename keeps `CREATE_TIME`.
     has_dictionary: bool,
-    /// The `CREATE_TIME` with which each altered table was accepted. The lock also limits the checks
+    /// The tables that the snapshot has kept locked from its start. The mutex also limits the checks
     /// to one additional connection.
-    accepted: Mutex<BTreeMap<TableRef, Option<String>>>,
+    pub(super) locked: Mutex<BTreeSet<TableRef>>,
 }
 
 impl TableIdentities {
@@ -109,7 +99,6 @@ impl TableIdentities {
             sleep(Duration::from_micros(rest_us)).await;
             rows = session.query_tables(&query).await?;
         }
-        let unix_seconds = read_number(session, "SELECT UNIX_TIMESTAMP()").await?;
         let storage_ids = read_storage_ids(session, host).await?;
         let mut columns = read_columns(session).await?;
         let mut tables = BTreeMap::new();
@@ -146,22 +135,19 @@ impl TableIdentities {
         Ok(Self {
             host: host.clone(),
             tables,
-            baseline: DdlBaseline {
-                counters,
-                unix_seconds,
-                has_storage_ids: !storage_ids.is_empty(),
-            },
+            counters,
             logged,
             has_dictionary,
-            accepted: Mutex::default(),
+            locked: Mutex::default(),
         })
     }
 
-    /// Returns the argument of [`unproven_tables`], unless the binlog settles every read.
-    pub(crate) fn baseline(&self) -> Option<String> {
-        self.logged
-            .is_none()
-            .then(|| serde_json::json!(self.baseline).to_string())
+    /// Returns whether only a lock can prove the table's identity after DDL elsewhere on the server.
+    pub(super) fn needs_lock(&self, table: &TableSchema) -> bool {
+        let has_id = |known: &TableIdentity| known.storage_id.is_some() && !known.is_fresh;
+        self.logged.is_none()
+            && is_covered(&self.host, table)
+            && !self.tables.get(&table.place()).is_some_and(has_id)
     }
 
     /// Keeps the scan near the end of the binlog. An error matters only once a read needs the scan.
@@ -184,7 +170,7 @@ impl TableIdentities {
         let counters = DdlCounters::parse(&link.cells(COUNTERS_QUERY).await?);
         let mut is_scanned = false;
         for (position, table) in tables.iter().enumerate() {
-            if !is_covered(&self.host, table) {
+            if !is_covered(&self.host, table) || self.locked.lock().await.contains(&table.place()) {
                 continue;
             }
             let invalidated =
@@ -194,7 +180,8 @@ impl TableIdentities {
             let has_same_time = created.is_none_or(|it| *it == known.created);
             // The counters omit a statement that was already running when the snapshot began.
             let is_ambiguous = created.is_none() || known.hides_rename || known.hides_alter;
-            if has_same_time && !is_ambiguous && counters == self.baseline.counters {
+            let is_quiet = has_same_time && counters == self.counters;
+            if is_quiet && !is_ambiguous {
                 continue;
             }
             if known.storage_id.is_some() {
@@ -222,37 +209,13 @@ impl TableIdentities {
                     .await
                     .unwrap_or(has_same_time)
             } else {
-                Box::pin(self.seems_unchanged(link, table, known, created, &counters)).await?
+                is_quiet
             };
             if !is_same {
                 return Err(invalidated());
             }
         }
         Ok(())
-    }
-
-    /// Judges by `CREATE_TIME`. Where that cannot tell two tables apart, any statement on the server that
-    /// could have swapped them counts as a swap.
-    async fn seems_unchanged(
-        &self,
-        link: &mut TextProtocolClient,
-        table: &TableSchema,
-        known: &TableIdentity,
-        created: Option<&Option<String>>,
-        counters: &DdlCounters,
-    ) -> Result<bool> {
-        let has_renamed =
-            known.storage_id.is_none() && counters.renames != self.baseline.counters.renames;
-        let has_altered = counters.alters != self.baseline.counters.alters;
-        Ok(match created {
-            _ if known.hides_alter && has_altered => false,
-            None => !has_renamed && !has_altered,
-            Some(created) if *created == known.created => !(known.hides_rename && has_renamed),
-            Some(_) if has_renamed || !has_altered || known.is_partitioned => false,
-            Some(created) => {
-                Box::pin(self.only_gained_columns(link, table, known, created)).await?
-            }
-        })
     }
 
     /// Returns each table's current `CREATE_TIME`, or nothing if the account has no connection left.
@@ -271,54 +234,11 @@ impl TableIdentities {
         if !self.has_dictionary {
             return link.cells(&query).await;
         }
-        let _only_session = self.accepted.lock().await;
+        let _only_session = self.locked.lock().await;
         match Box::pin(self.host.open(Role::Source, SessionUse::Read)).await {
             Ok(mut session) => Ok(session.query_rows(&query).await?.concat()),
             Err(_) => Ok(Vec::new()),
         }
-    }
-
-    /// Returns whether columns were appended to the table, and the others kept. In the snapshot, a
-    /// column that was added later has its default in every row. One that has since been filled may
-    /// therefore have replaced an earlier column of its name.
-    async fn only_gained_columns(
-        &self,
-        link: &mut TextProtocolClient,
-        table: &TableSchema,
-        known: &TableIdentity,
-        created: &Option<String>,
-    ) -> Result<bool> {
-        let mut accepted = self.accepted.lock().await;
-        if accepted.get(&table.place()) == Some(created) {
-            return Ok(true);
-        }
-        let mut session = self.host.open(Role::Source, SessionUse::Read).await?;
-        let rows = session
-            .query_rows(&columns_query(&self.condition(table)))
-            .await?;
-        let own = rows
-            .iter()
-            .filter(|row| row[0].as_ref() == Some(&table.name));
-        let columns = Vec::from_iter(own.filter_map(|row| row[1].clone()));
-        if columns == known.columns || !columns.starts_with(&known.columns) {
-            return Ok(false);
-        }
-        let query = constant_columns_query(&table_name(&self.host.database, table), &known.columns);
-        let before = link.cells(&query).await?;
-        // This query would wait behind DDL that waits for `link`, which the server does not detect.
-        session
-            .run("SET SESSION lock_wait_timeout = 1 /*M! , lock_wait_timeout = 0 */")
-            .await?;
-        let after = match session.query_rows(&query).await {
-            Err(failed) if failed.number == LOCK_WAIT_TIMEOUT => return Ok(false),
-            rows => rows?.concat(),
-        };
-        let is_kept = before
-            .iter()
-            .zip(&after)
-            .all(|(before, after)| before.is_none() || before == after);
-        accepted.extend(is_kept.then(|| (table.place(), created.clone())));
-        Ok(is_kept)
     }
 
     fn condition(&self, table: &TableSchema) -> String {
@@ -328,44 +248,6 @@ impl TableIdentities {
         );
         format!("table_schema = {database} AND table_name = {name}")
     }
-}
-
-/// Returns the names of the `tables` whose reads since `baseline` may have missed a replacement.
-pub(crate) async fn unproven_tables(
-    host: &MysqlHost,
-    baseline: &str,
-    tables: &[&TableSchema],
-) -> Result<Vec<String>> {
-    let baseline: DdlBaseline = serde_json::from_str(baseline).map_err(|error| {
-        Error::permanent(Code::Internal, format!("invalid DDL baseline: {error}"))
-    })?;
-    let mut session = host.open(Role::Source, SessionUse::Read).await?;
-    let counters = DdlCounters::parse(&session.query_rows(COUNTERS_QUERY).await?.concat());
-    let now = read_number(&mut session, "SELECT UNIX_TIMESTAMP()").await?;
-    let uptime = read_number(&mut session, "SHOW GLOBAL STATUS LIKE 'Uptime'").await?;
-    let has_restarted = now > baseline.unix_seconds + uptime;
-    if counters == baseline.counters && !has_restarted {
-        return Ok(Vec::new());
-    }
-    // EXCHANGE PARTITION keeps CREATE_TIME, and its other table may be invisible to the account.
-    let needs_id =
-        has_restarted || has_dictionary(&session) || counters.alters != baseline.counters.alters;
-    let storage_ids = read_storage_ids(&mut session, host).await?;
-    let query = |database: &str| {
-        format!(
-            "SELECT table_name FROM information_schema.tables WHERE table_schema = {database} AND \
-             UNIX_TIMESTAMP(create_time) < {}",
-            baseline.unix_seconds
-        )
-    };
-    let unaltered = BTreeMap::from_iter(session.query_tables(&query).await?);
-    let unproven = tables.iter().filter(|table| {
-        let has_id = baseline.has_storage_ids
-            && storage_ids.contains_key(&storage_name(host, &table.place()));
-        is_covered(host, table)
-            && (!unaltered.contains_key(&table.place()) || (needs_id && !has_id))
-    });
-    Ok(unproven.map(|table| table.full_name()).collect())
 }
 
 /// Returns whether an `EXCHANGE PARTITION` is running. Without `PROCESS`, the sessions of other accounts
@@ -389,7 +271,7 @@ fn is_covered(host: &MysqlHost, table: &TableSchema) -> bool {
     !table.non_transactional && table.schema.is_some() == host.selection.is_some()
 }
 
-pub(crate) fn has_dictionary(session: &MysqlSession) -> bool {
+fn has_dictionary(session: &MysqlSession) -> bool {
     !session.info.mariadb && !session.info.is_mysql_57()
 }
 
@@ -401,15 +283,9 @@ fn unreadable_binlog_error(error: Error) -> Error {
     }
 }
 
-/// Returns the last cell of the query's result.
-async fn read_number(session: &mut MysqlSession, query: &str) -> Result<u64> {
-    let cell = session.query_rows(query).await?.concat().pop().flatten();
-    Ok(cell.and_then(|it| it.parse().ok()).unwrap_or_default())
-}
-
 /// Returns the storage identifiers by [`storage_name`]. There are none without the `PROCESS`
 /// privilege, and none with a data dictionary, whose list of them opens every table of the server.
-pub(crate) async fn read_storage_ids(
+async fn read_storage_ids(
     session: &mut MysqlSession,
     host: &MysqlHost,
 ) -> Result<BTreeMap<String, String>> {
@@ -446,15 +322,14 @@ fn storage_name(host: &MysqlHost, table: &TableRef) -> String {
         .join("/")
 }
 
-fn columns_query(condition: &str) -> String {
-    format!(
-        "SELECT table_name, column_name FROM information_schema.columns WHERE {condition} ORDER BY ordinal_position"
-    )
-}
-
 /// Returns the column names of all tables.
 async fn read_columns(session: &mut MysqlSession) -> Result<BTreeMap<TableRef, Vec<String>>> {
-    let query = |database: &str| columns_query(&format!("table_schema = {database}"));
+    let query = |database: &str| {
+        format!(
+            "SELECT table_name, column_name FROM information_schema.columns WHERE table_schema = {database} \
+             ORDER BY ordinal_position"
+        )
+    };
     let mut columns: BTreeMap<TableRef, Vec<String>> = BTreeMap::new();
     for (table, mut row) in session.query_tables(&query).await? {
         columns
@@ -483,17 +358,4 @@ fn mark_interchangeable(tables: &mut BTreeMap<TableRef, TableIdentity>, has_dict
             }
         }
     }
-}
-
-/// Returns a query for the checksum of each column that is constant in the first rows; others are NULL.
-fn constant_columns_query(table: &str, columns: &[String]) -> String {
-    let (mut checksums, mut constants) = (Vec::new(), Vec::new());
-    for name in columns.iter().map(|name| quote_ident(name)) {
-        checksums.push(format!(
-            "COALESCE(CRC32(LEFT(CAST({name} AS BINARY), 255)), -1) AS {name}"
-        ));
-        constants.push(format!("IF(MIN({name}) = MAX({name}), MIN({name}), NULL)"));
-    }
-    let (checksums, constants) = (checksums.join(", "), constants.join(", "));
-    format!("SELECT {constants} FROM (SELECT {checksums} FROM {table} LIMIT {SAMPLE_ROWS}) sampled")
 }

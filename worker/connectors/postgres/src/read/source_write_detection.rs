@@ -15,8 +15,12 @@ use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
 
 use common::schema::WriteCounters;
+use connector_base::shared::read::row_count::deadline_ms;
+use connector_base::{ReadRequest, Role};
 
-use crate::connection::session::PgSession;
+use super::table_identity::qualified_name;
+use crate::connection::quote::quote_literal;
+use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
 use crate::error::PgError;
 
 /// A transaction of this process: the server run identifier and the transaction ID.
@@ -93,6 +97,36 @@ fn strip_own_transactions(snapshot: &str, is_own: impl Fn(u64) -> bool) -> Strin
         end -= 1;
     }
     format!("{end}:{open}")
+}
+
+/// Returns a checksum of the rows in a table's foreign table partitions, if the request reads any.
+pub(crate) async fn checksum_foreign_rows(
+    host: &PgEndpoint,
+    request: &ReadRequest,
+) -> connector_base::Result<Option<String>> {
+    if !request.includes_partitions() {
+        return Ok(None);
+    }
+    let name = qualified_name(host, &request.table);
+    let foreign = format!(
+        "WITH RECURSIVE tree(oid) AS (SELECT pg_catalog.to_regclass({})::oid UNION SELECT i.inhrelid FROM \
+         pg_catalog.pg_inherits i JOIN tree ON i.inhparent = tree.oid) SELECT oid FROM tree JOIN \
+         pg_catalog.pg_class c USING (oid) WHERE c.relkind = 'f'",
+        quote_literal(&name)
+    );
+    let mut session = host.open(Role::Source, PgPurpose::Read).await?;
+    let found = session
+        .run_statements(std::slice::from_ref(&foreign), deadline_ms(request))
+        .await?;
+    if found[0].rows.is_empty() {
+        return Ok(None);
+    }
+    // The account may have privileges only on the partitioned table.
+    let sql = format!(
+        "SELECT coalesce(sum(pg_catalog.hashtext(ROW(t.*)::text)), 0)::text FROM {name} t WHERE t.tableoid IN ({foreign})"
+    );
+    let outputs = session.run_statements(&[sql], deadline_ms(request)).await?;
+    Ok(outputs[0].rows.concat().pop().flatten())
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use common::base::error_code::{Code, Failure};
+use common::base::error_code::Code;
 use common::base::id::TableNo;
 use common::base::limits;
 use common::plan::{PartitionSpec, TablePlan};
@@ -19,7 +19,7 @@ use common::verify::schema_drift_and_failures;
 use connector_base::{Error, ReadRequest, Result, Role};
 use tokio::time::{Instant, sleep};
 
-use super::open;
+use super::{open, uncovered_tables};
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::inspect::backup_base::require_constraints;
@@ -53,7 +53,7 @@ pub(crate) async fn run(ctx: &TaskContext, task: SnapshotTask) -> Result<TaskRes
         } => {
             let activity = probe(ctx, mark.as_ref(), *watch_ms, *schema_as_planned).await;
             if matches!(activity, Ok(SourceActivity::Unknown)) {
-                let names = Box::pin(confirm_tables(ctx)).await?;
+                let names = Box::pin(uncovered_tables::confirm(ctx)).await?;
                 if !names.is_empty() {
                     return Ok(TaskResult::Noted(names));
                 }
@@ -190,25 +190,6 @@ async fn discard(
 
 fn missing_ranges() -> Error {
     Error::permanent(Code::Internal, "the directive has no key ranges")
-}
-
-/// Judges the job's last snapshot. Fails if a table that it does not cover has changed, and returns the
-/// tables that DDL may have replaced.
-async fn confirm_tables(ctx: &TaskContext) -> Result<Vec<String>> {
-    let current = Box::pin(ctx.shared.contexts.fetch_current(ctx.lease.job, &ctx.job)).await?;
-    if !current.inconsistency_notes.is_empty() && !ctx.job.spec.allow_changing_source {
-        let failure = Failure::new(Code::SourceChanged, current.inconsistency_notes.join("\n"))
-            .fix("stop the writes to these tables, or exclude them with -x")
-            .fix(
-                "to keep only the other tables consistent, add --snapshot --allow-changing-source",
-            );
-        return Err(Error::refused(failure));
-    }
-    let Some(baseline) = current.ddl_baseline else {
-        return Ok(Vec::new());
-    };
-    let tables = Vec::from_iter(ctx.plan()?.tables.iter().map(|table| &table.source));
-    ctx.source()?.unproven_tables(&baseline, &tables).await
 }
 
 async fn probe(

@@ -3,3 +3,4 @@
 pub(crate) mod hold_and_recheck;
 mod open;
 mod protected_tables;
+mod uncovered_tables;

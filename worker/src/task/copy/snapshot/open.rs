@@ -4,6 +4,7 @@
 //! after they begin. A commit becomes visible slightly after it moves the marker, so the marker must also have had that
 //! value some time earlier.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use common::protocol::snapshot_task::{OpenSnapshotRequest, OpenedSnapshot, SnapshotResult};
@@ -13,7 +14,7 @@ use connector_base::api::snapshot::{Snapshot, SnapshotRequest};
 use connector_base::{Connector, Result};
 use tokio::time::sleep;
 
-use super::protected_tables;
+use super::{protected_tables, uncovered_tables};
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::inspect::schema_drift;
@@ -27,12 +28,13 @@ type SnapshotWithMarker = (Box<dyn Snapshot>, Option<WriteCounters>);
 pub(super) async fn take(ctx: &TaskContext, options: &OpenSnapshotRequest) -> Result<TaskResult> {
     ctx.shared.lock_yields.take_snapshot_yield(ctx.lease.job);
     let taking = Box::pin(async {
+        let baseline = uncovered_tables::read_baseline(ctx).await?;
         let (snapshot, marker) = take_any(ctx, options).await?;
         let snapshot = protected_tables::read_and_unlock(ctx, options, snapshot).await?;
-        Result::Ok((snapshot, marker))
+        Result::Ok(((snapshot, marker), baseline))
     });
     match ctx.meter.timed(WaitOn::Source, taking).await {
-        Ok(taken) => Ok(register_snapshot(ctx, taken)),
+        Ok((taken, baseline)) => Ok(register_snapshot(ctx, taken, baseline)),
         Err(error) => Err(schema_drift::explain_snapshot_error(ctx, error).await),
     }
 }
@@ -40,7 +42,7 @@ pub(super) async fn take(ctx: &TaskContext, options: &OpenSnapshotRequest) -> Re
 /// Opens a snapshot by the first method that works: several sessions without locks, several
 /// sessions under table locks, or a single session.
 async fn take_any(ctx: &TaskContext, options: &OpenSnapshotRequest) -> Result<SnapshotWithMarker> {
-    let (source, request) = (ctx.source()?, request(ctx, options)?);
+    let (source, request) = (ctx.source()?, request(ctx, options).await?);
     let mut earlier = options.mark.clone();
     for attempt in 0..ATTEMPTS {
         let before = source.mark().await?;
@@ -101,7 +103,7 @@ pub(super) async fn import(ctx: &TaskContext, options: &OpenSnapshotRequest) -> 
     }
     for export in exports {
         match import_from(ctx, options, export).await {
-            Ok(Some(taken)) => return Ok(register_snapshot(ctx, taken)),
+            Ok(Some(taken)) => return Ok(register_snapshot(ctx, taken, None)),
             Ok(None) => {}
             Err(error) => tracing::info!(%error, "cannot import the source snapshot"),
         }
@@ -119,7 +121,7 @@ async fn import_from(
     let source = ctx.source()?;
     let request = SnapshotRequest {
         import,
-        ..request(ctx, options)?
+        ..request(ctx, options).await?
     };
     let snapshot = source.snapshot(&request).await?;
     let is_same =
@@ -140,26 +142,41 @@ async fn marker_if_unchanged(
     source.mark().await.ok().filter(|now| now == before)?
 }
 
-fn request(ctx: &TaskContext, options: &OpenSnapshotRequest) -> Result<SnapshotRequest> {
+async fn request(ctx: &TaskContext, options: &OpenSnapshotRequest) -> Result<SnapshotRequest> {
     let protected = options
         .protected
         .iter()
         .map(|no| Ok(ctx.table(*no)?.source));
+    let protected = protected.collect::<Result<Vec<TableSchema>>>()?;
+    let mut guarded = Vec::new();
+    // Locks delay the application's DDL, so a job needs them only once DDL has cost it a snapshot.
+    if !protected.is_empty() {
+        let current = Box::pin(ctx.shared.contexts.fetch_current(ctx.lease.job, &ctx.job)).await?;
+        let stored =
+            BTreeSet::from_iter(current.protected_partitions.iter().map(|spec| spec.table.0));
+        let tables = (0u32..).zip(&ctx.plan()?.tables);
+        let read_later = tables.filter(|(no, _)| !stored.contains(no));
+        guarded.extend(read_later.map(|(_, table)| table.source.clone()));
+    }
     Ok(SnapshotRequest {
         sessions: options.sessions.max(1),
-        protected: protected.collect::<Result<Vec<TableSchema>>>()?,
+        protected,
+        guarded,
         ..SnapshotRequest::default()
     })
 }
 
-fn register_snapshot(ctx: &TaskContext, (snapshot, marker): SnapshotWithMarker) -> TaskResult {
+fn register_snapshot(
+    ctx: &TaskContext,
+    (snapshot, marker): SnapshotWithMarker,
+    baseline: Option<String>,
+) -> TaskResult {
     let opened = OpenedSnapshot {
         sessions: snapshot.sessions(),
         export: snapshot.export(),
         mark: marker,
     };
     tracing::info!(job = %ctx.lease.job, sessions = opened.sessions, "source snapshot opened");
-    let baseline = snapshot.ddl_baseline();
     ctx.shared.snapshots.insert(ctx.lease, snapshot);
     TaskResult::Snapshot(SnapshotResult::Opened(opened, baseline))
 }

@@ -89,10 +89,6 @@ impl Snapshot for SnapshotWithTables {
         self.snapshot.export()
     }
 
-    fn ddl_baseline(&self) -> Option<String> {
-        self.snapshot.ddl_baseline()
-    }
-
     async fn read(&self, request: ReadRequest) -> Result<Box<dyn SourceReader>> {
         let (name, mut partitions) = (request.table.place(), self.partitions.iter());
         // A table that snapshots do not cover is read twice in order to detect writes.

@@ -1,0 +1,72 @@
+//! Proves that the tables which no snapshot covers kept their rows from before the snapshot until its
+//! end, so that they match the other tables.
+
+use std::collections::BTreeMap;
+
+use common::base::error_code::{Code, Failure};
+use common::schema::PartitionRole;
+use connector_base::{Error, ReadRequest, Result};
+
+use crate::runtime::work_unit_context::TaskContext;
+
+/// Checksums by the full name of their table.
+type Checksums = BTreeMap<String, String>;
+
+/// Returns the checksums that [`confirm`] compares, or `None` if the job needs none.
+pub(super) async fn read_baseline(ctx: &TaskContext) -> Result<Option<String>> {
+    let checksums = Box::pin(read_checksums(ctx)).await?;
+    Ok((!checksums.is_empty()).then(|| serde_json::json!(checksums).to_string()))
+}
+
+async fn read_checksums(ctx: &TaskContext) -> Result<Checksums> {
+    let (plan, source, mut checksums) = (ctx.plan()?, ctx.source()?, Checksums::new());
+    // If the snapshot covers no table, two equal reads of each prove a common state.
+    if !plan.snapshot
+        || plan
+            .tables
+            .iter()
+            .all(|table| table.source.non_transactional)
+    {
+        return Ok(checksums);
+    }
+    for table in &plan.tables {
+        if table.source.non_transactional || table.source.member == Some(PartitionRole::Root) {
+            let request = ReadRequest::whole_source(table);
+            let checksum = source.checksum_outside_snapshots(&request).await?;
+            checksums.extend(checksum.map(|checksum| (table.source.full_name(), checksum)));
+        }
+    }
+    Ok(checksums)
+}
+
+/// Returns the tables whose checksums have changed since the job's last snapshot. Fails if any table
+/// may be inconsistent, unless the user has allowed that.
+pub(super) async fn confirm(ctx: &TaskContext) -> Result<Vec<String>> {
+    let current = Box::pin(ctx.shared.contexts.fetch_current(ctx.lease.job, &ctx.job)).await?;
+    let mut changed = Vec::new();
+    if let Some(baseline) = &current.ddl_baseline {
+        let Ok(before) = serde_json::from_str::<Checksums>(baseline) else {
+            // Sterna 0.2 took this snapshot, and could not prove the identity of its tables.
+            let tables = ctx.plan()?.tables.iter();
+            return Ok(tables.map(|table| table.source.full_name()).collect());
+        };
+        let after = Box::pin(read_checksums(ctx)).await?;
+        let differing = before
+            .into_iter()
+            .filter(|(name, sum)| after.get(name) != Some(sum));
+        changed.extend(differing.map(|(name, _)| name));
+    }
+    let what = match (changed.as_slice(), current.inconsistency_notes.as_slice()) {
+        _ if ctx.job.spec.allow_changing_source => return Ok(changed),
+        ([], []) => return Ok(changed),
+        ([], notes) => notes.join("\n"),
+        (names, _) => format!(
+            "these tables were written to during the copy, and snapshots do not cover them: {}",
+            names.join(", ")
+        ),
+    };
+    let failure = Failure::new(Code::SourceChanged, what)
+        .fix("stop the writes to these tables, or exclude them with -x")
+        .fix("to keep only the other tables consistent, add --snapshot --allow-changing-source");
+    Err(Error::refused(failure))
+}
