@@ -119,3 +119,16 @@ async fn check_fails_when_nothing_can_be_restored() {
         .await;
     assert_eq!(checked.code, 6, "{checked}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_unreadable_backup_stops_a_guess_but_no_other_backup() {
+    let fixture = BackupFixture::new().await;
+    let damaged = fixture.back_up_on(1, &fixture.source, &[]).await;
+    std::fs::write(fixture.manifest_path(&damaged), "{").expect("writable");
+    let intact = fixture.back_up().await;
+    let target = format!("sqlite:{}", fixture.dir.file("restored.db"));
+    let restore = || fixture.sterna(&["restore", &fixture.archive, &target]);
+    let refused = restore().run().await;
+    assert_eq!(refused.code, 12, "{refused}");
+    restore().args(&["--backup", &intact]).ok().await;
+}

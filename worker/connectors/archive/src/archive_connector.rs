@@ -365,13 +365,22 @@ impl ArchiveConnector {
         let schema = records.0.write(&path, text.into()).await?;
         fault_injection::point(Fault::CreateMidway).await?;
         work.current.still_ours().await?;
+        let earlier = Box::pin(backup_catalog::read_other_backups(
+            &self.bucket,
+            &Default::default(),
+        ))
+        .await?;
+        let superseded_by = base.and_then(|base| base.superseded_by.clone());
+        let full = superseded_by.as_ref().and_then(|name| earlier.get(name));
+        let latest = full.or_else(|| earlier.values().max_by_key(|backup| backup.rank));
         let record = BackupStartRecord {
             schema,
             began: current_time(),
             parent: base.map(|base| base.backup.clone()),
             copy: base.and_then(|base| base.copy.clone()),
-            superseded_by: base.and_then(|base| base.superseded_by.clone()),
-            follows: Box::pin(backup_catalog::highest_rank(&self.bucket)).await?,
+            superseded_by,
+            follows: latest.map(|backup| backup.rank),
+            earlier: earlier.into_keys().collect(),
             database: archive::url_database_name(&work.spec.source.url),
             scope: Some(work.spec.backup_scope()),
         };

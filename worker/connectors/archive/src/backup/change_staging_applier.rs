@@ -451,6 +451,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a folder");
         let records = BackupJobRecords(StoreFolder::in_folder(dir.path()));
         let start = BackupStartRecord {
+            earlier: Default::default(),
             follows: None,
             copy: None,
             superseded_by: None,

@@ -112,13 +112,15 @@ async fn complete_backup(
     notes: &Notes,
 ) -> Result<Manifest> {
     match build_manifest(records, work, &notes.items).await {
-        Ok((mut manifest, follows)) => {
+        Ok((mut manifest, start)) => {
             manifest.notes.extend_from_slice(notes);
-            let found = Box::pin(backup_catalog::list_backups(archive)).await?;
+            let concurrent =
+                Box::pin(backup_catalog::read_other_backups(archive, &start.earlier)).await?;
+            let summary = BackupSummary::of(&manifest);
             manifest.rank = Some(backup_catalog::rank_among(
-                &backup_catalog::complete_backups(&found),
-                &BackupSummary::of(&manifest),
-                follows,
+                &concurrent,
+                &summary,
+                start.follows,
             ));
             backup_catalog::publish_manifest(&records.0, &manifest).await
         }
@@ -336,12 +338,12 @@ async fn write_schema(
     Ok((records.0.write(&path, text.into()).await?, format, notes))
 }
 
-/// Returns the manifest without a rank, and the rank that it must exceed.
+/// Returns the manifest without a rank, and the record of the backup's start.
 async fn build_manifest(
     records: &BackupJobRecords,
     work: &ResolveRequest,
     omitted: &[Item],
-) -> Result<(Manifest, Option<ArchiveTimestamp>)> {
+) -> Result<(Manifest, BackupStartRecord)> {
     let Some(start) = records.start_record().await? else {
         return Err(missing_record_error(records, "job/open"));
     };
@@ -372,7 +374,7 @@ async fn build_manifest(
         format: format.unwrap_or(kind.format()),
         sterna: env!("CARGO_PKG_VERSION").to_owned(),
         kind,
-        parent: start.parent,
+        parent: start.parent.clone(),
         job: work.job.to_string(),
         began: start.began,
         ended: current_time(),
@@ -380,8 +382,8 @@ async fn build_manifest(
             engine: schema.engine,
             version: schema.version.clone(),
             identity: identity.flatten(),
-            database: start.database,
-            scope: start.scope,
+            database: start.database.clone(),
+            scope: start.scope.clone(),
         },
         from: None,
         to,
@@ -391,7 +393,7 @@ async fn build_manifest(
         tables: tables.collect(),
         transactions,
         table_changes,
-        superseded_by: start.superseded_by,
+        superseded_by: start.superseded_by.clone(),
         notes,
     };
     let other_files = Box::pin(files_outside_tables(records, &schema)).await?;
@@ -401,7 +403,7 @@ async fn build_manifest(
     }
     manifest.format = manifest.required_format();
     let manifest = parent_validation::link_to_parent(&records.0, manifest).await?;
-    Ok((manifest, start.follows))
+    Ok((manifest, start))
 }
 
 /// Returns the files of large objects and extension tables.
@@ -522,6 +524,7 @@ mod tests {
         let text = Bytes::from(backup_schema.to_json().expect("a text"));
         let schema = folder.write("job/schema-1.json", text).await;
         let start = BackupStartRecord {
+            earlier: Default::default(),
             follows: None,
             copy: None,
             superseded_by: None,
@@ -576,6 +579,7 @@ mod tests {
         let text = Bytes::from(backup_schema.to_json().expect("a text"));
         let schema = folder.write("job/schema-1.json", text).await;
         let start = BackupStartRecord {
+            earlier: Default::default(),
             follows: None,
             copy: None,
             superseded_by: None,
@@ -682,6 +686,7 @@ mod tests {
             .expect("whole");
         let records = BackupJobRecords(folder.clone());
         let start = BackupStartRecord {
+            earlier: Default::default(),
             follows: None,
             copy: None,
             superseded_by: None,

@@ -67,7 +67,10 @@ pub(crate) struct BackupStartRecord {
     pub copy: Option<Box<TableCopy>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub superseded_by: Option<String>,
-    /// The highest rank of the backups that were complete at the start.
+    /// The backups that were complete at the start.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub earlier: BTreeSet<String>,
+    /// The highest rank among them, or that of `superseded_by`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub follows: Option<ArchiveTimestamp>,
 }

@@ -211,6 +211,7 @@ mod tests {
         assert_eq!(releasable_jobs(&archive, &retained, 0).await, jobs(&[old]));
         // An incremental backup in progress retains the log of its parent until it is abandoned.
         let start = BackupStartRecord {
+            earlier: Default::default(),
             follows: None,
             copy: None,
             superseded_by: None,

@@ -2,7 +2,7 @@
 //!
 //! A partial backup is never selected over one that has more of the requested data, and a stale
 //! backup is never selected over a recent one. If these rules conflict, or the archive has several
-//! sources, the user must name the backup.
+//! sources or an unreadable backup, the user must name the backup.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,10 +44,7 @@ pub(crate) async fn select_for_restore(
     }
     let found = list_backups(archive).await?;
     let all = complete_backups(&found);
-    require_readable(
-        &found,
-        latest_with(&all, |source| !source.is_partial()).or(latest_of(&all)),
-    )?;
+    require_readable(&found, latest_of(&all))?;
     let newest = latest_of(&all).ok_or_else(|| no_backup_error(archive))?;
     let what = match latest_of(&covering_backups(archive, &all, selection).await?) {
         Some(name) if all[newest].until.0.since(all[name].until.0) <= STALE_MS => {
@@ -83,7 +80,6 @@ pub async fn latest_in_series(archive: &StoreFolder, scope: &BackupScope) -> Res
     let latest = latest_with(&all, same_scope)
         .or_else(|| latest_with(&all, same_selection))
         .or_else(|| latest_of(&all));
-    require_readable(&found, latest)?;
     latest
         .map(str::to_owned)
         .ok_or_else(|| no_backup_error(archive))
@@ -157,13 +153,19 @@ fn latest_with<'a>(
     latest_of(&fitting)
 }
 
-/// Fails if an unreadable backup may be newer than `latest`, which must not silently replace it.
+/// Fails if a backup is unreadable. It may be newer than `latest`, whatever its name says.
 fn require_readable(found: &[ListedBackup], latest: Option<&str>) -> Result<()> {
-    for backup in found.iter().rev() {
-        if let BackupState::Unreadable(failure) = &backup.state
-            && latest < Some(backup.name.as_str())
-        {
-            return Err(Error::refused(failure.clone()));
+    for backup in found {
+        if let BackupState::Unreadable(failure) = &backup.state {
+            let mut failure = failure.clone();
+            failure.fixes.extend(latest.map(|latest| {
+                format!(
+                    "backup {} may be the latest: select a readable one, such as --backup {latest}, \
+                     or delete its directory",
+                    backup.name
+                )
+            }));
+            return Err(Error::refused(failure));
         }
     }
     Ok(())

@@ -16,7 +16,7 @@ use common::archive::{
     AbandonedMarker, ArchiveTimestamp, BackupKind, BackupSelection, BackupSource, MANIFEST_FILE,
     Manifest, is_backup_name, parse_abandoned_marker,
 };
-use common::base::error_code::{Code, Failure};
+use common::base::error_code::{Code, ErrorClass, Failure};
 use common::base::id::{JobUid, Millis};
 use common::cdc::{LogOrder, Position};
 use connector_base::shared::clock::now_ms;
@@ -143,34 +143,46 @@ pub async fn list_backups(archive: &StoreFolder) -> Result<Vec<ListedBackup>> {
     Ok(found)
 }
 
-/// Returns the highest rank of the complete backups, which a backup that starts now must exceed.
-pub(crate) async fn highest_rank(archive: &StoreFolder) -> Result<Option<ArchiveTimestamp>> {
-    let found = list_backups(archive).await?;
-    let complete = complete_backups(&found);
-    Ok(complete.values().map(|backup| backup.rank).max())
+/// Reads the complete backups other than the `known` ones. One that stays unreadable is skipped, because
+/// it must not fail another backup.
+pub(crate) async fn read_other_backups(
+    archive: &StoreFolder,
+    known: &BTreeSet<String>,
+) -> Result<BTreeMap<String, BackupSummary>> {
+    let mut names = archive.folders().await?;
+    names.retain(|name| is_backup_name(name) && !known.contains(name));
+    let reads = names.into_iter().map(|name| load_manifest(archive, name));
+    let mut reads = futures::stream::iter(reads).buffered(CONCURRENT_READS);
+    let mut found = BTreeMap::new();
+    while let Some(read) = reads.next().await {
+        match read {
+            Ok((name, Some(Ok(manifest)))) => {
+                drop(found.insert(name, BackupSummary::of(&manifest)))
+            }
+            Err(error) if error.class != ErrorClass::Permanent => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(found)
 }
 
-/// Returns the rank of a new backup. It comes after `follows`, the highest rank at its start, and after
-/// the backups that have since ended at an earlier position of the same change log.
+/// Returns the rank of a new backup. It comes after `follows`, and after the `concurrent` backups that
+/// end at an earlier position of the same change log.
 pub(crate) fn rank_among(
-    complete: &BTreeMap<&str, &BackupSummary>,
+    concurrent: &BTreeMap<String, BackupSummary>,
     new: &BackupSummary,
     follows: Option<ArchiveTimestamp>,
 ) -> ArchiveTimestamp {
     // The full backup must remain the latest one, which the next incremental backup continues.
-    if let Some(full) = new
-        .superseded_by
-        .as_deref()
-        .and_then(|name| complete.get(name))
-    {
-        return full.rank;
+    if let Some(full) = follows.filter(|_| new.superseded_by.is_some()) {
+        return full;
     }
     let ends_earlier = |other: &BackupSummary| {
         let positions = other.to.as_ref().zip(new.to.as_ref());
         other.source.identity == new.source.identity
             && positions.is_some_and(|(other, new)| other.order <= new.order)
     };
-    let earlier = complete.values().filter(|other| ends_earlier(other));
+    let earlier = concurrent.values().filter(|other| ends_earlier(other));
     let ranks = earlier.map(|other| other.rank).chain(follows);
     // A snapshot has the data of its start.
     let dated = if new.to.is_some() {
@@ -546,7 +558,7 @@ mod tests {
             (Some(5), summary(100, Some(4)), true, true),
         ] {
             let existing = summary(900, position);
-            let complete = BTreeMap::from([("z", &existing)]);
+            let complete = BTreeMap::from([("z".to_owned(), existing.clone())]);
             let rank = rank_among(&complete, &new, is_sequential.then_some(existing.rank));
             let new = BackupSummary { rank, ..new };
             let latest = latest_backup([("a", &new), ("z", &existing)].into_iter());
