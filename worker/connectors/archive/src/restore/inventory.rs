@@ -12,6 +12,8 @@ use super::open_backup::OpenBackup;
 
 const GRANTS_NOTE: &str =
     "owners and privileges are not restored, so applications may lose access: add --grants";
+const UNDATED_NOTE: &str = "privileges differ between the backups around the recovery point, so an \
+    account may get access that it did not have then: review them after the restore";
 
 impl OpenBackup {
     /// Lists the privileges and settings that the job `spec` does not restore.
@@ -21,6 +23,15 @@ impl OpenBackup {
         let (reason, note) = match rules {
             _ if engine.facts().is_file => return,
             None => (Reason::NotInBackup, ""),
+            Some(_) if spec.grants && self.gaps.has_other_privileges => {
+                let item = Item::omitted(
+                    "history of",
+                    KIND,
+                    Reason::ChangedLater,
+                    Consequence::Protection,
+                );
+                return notes.list(item.with_note(UNDATED_NOTE));
+            }
             Some(rules) if rules.is_empty() || spec.grants => return,
             Some(_) if spec.target.engine() != Some(engine) => (Reason::NoEquivalent, ""),
             Some(_) => (Reason::NotRequested, GRANTS_NOTE),
@@ -62,9 +73,7 @@ impl OpenBackup {
 
     /// Lists the selected tables whose rows are older than the recovery point.
     fn list_older_tables(&self, spec: &JobSpec, notes: &mut Notes) {
-        if !spec.has_recovery_target() {
-            return;
-        }
+        let is_older = |name: &String| spec.has_recovery_target() || self.has_earlier_copy(name);
         let schema = &self.schema;
         let chosen = spec.choose(
             schema.engine,
@@ -73,7 +82,7 @@ impl OpenBackup {
         let deferred = schema
             .deferred_tables()
             .map(|table| table.schema.full_name());
-        for name in deferred.filter(|name| chosen.contains(name)) {
+        for name in deferred.filter(|name| chosen.contains(name) && is_older(name)) {
             let note = format!(
                 "the change log does not cover table {name}, so it gets the rows of its last copy \
                  before the recovery point; -x excludes it"

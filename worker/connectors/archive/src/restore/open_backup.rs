@@ -279,6 +279,11 @@ impl OpenBackup {
         lineage
     }
 
+    /// Returns whether the last copy of the table `name` was made for an earlier backup of the chain.
+    pub(super) fn has_earlier_copy(&self, name: &str) -> bool {
+        self.lineage(name).copy != self.incrementals.len().checked_sub(1)
+    }
+
     fn copy_of(&self, lineage: &TableLineage) -> Option<&OpenCopy> {
         self.copies.get(&lineage.copy?)
     }

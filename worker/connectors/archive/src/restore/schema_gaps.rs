@@ -111,7 +111,7 @@ impl SchemaGaps {
             })
         });
         Ok(notes
-            .chain(self.describe_redefined(spec))
+            .chain(self.describe_redefined())
             .chain(self.notes.clone())
             .collect())
     }
@@ -156,16 +156,13 @@ impl SchemaGaps {
         Ok(())
     }
 
-    fn describe_redefined(&self, spec: &JobSpec) -> Option<String> {
-        let mut names = BTreeSet::from_iter(
+    fn describe_redefined(&self) -> Option<String> {
+        let names = BTreeSet::from_iter(
             self.redefined
                 .iter()
                 .chain(self.undetermined_objects.keys())
                 .cloned(),
         );
-        if spec.grants && self.has_other_privileges {
-            names.insert("accounts and privileges".to_owned());
-        }
         let names = Vec::from_iter(names);
         (!names.is_empty()).then(|| {
             format!(

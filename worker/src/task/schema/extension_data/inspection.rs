@@ -185,9 +185,9 @@ fn undated_rows(table: &ExtensionTable) -> Option<Item> {
         "history of extension data",
         &table.name,
         Reason::ChangedLater,
-        Consequence::Behavior,
+        Consequence::Results,
     );
-    (table.is_undated && is_stable(table)).then(|| item.with_note(note))
+    (table.is_undated && table.contents == Contents::Settings).then(|| item.with_note(note))
 }
 
 /// A job that was scheduled or changed after the recovery point may be the accident's cause.
