@@ -62,9 +62,10 @@ pub(crate) struct SnapshotState {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) has_rewritten: bool,
     /// The checksums that the tables outside the snapshot had before it. Only workers parse them.
+    /// The field's name is a key of stored records, so it cannot change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) ddl_baseline: Option<String>,
-    /// Tables that differ from `ddl_baseline`.
+    /// Tables outside the snapshot for which no checksum proves that they kept their rows.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) unproven: BTreeSet<TableNo>,
 }

@@ -149,12 +149,13 @@ async fn request(ctx: &TaskContext, options: &OpenSnapshotRequest) -> Result<Sna
         .map(|no| Ok(ctx.table(*no)?.source));
     let protected = protected.collect::<Result<Vec<TableSchema>>>()?;
     let mut guarded = Vec::new();
-    // Locks delay the application's DDL, so a job needs them only once DDL has cost it a snapshot.
+    // Locks delay the application's DDL, so a job needs them only once it has lost a snapshot to a table.
     if !protected.is_empty() {
         let current = Box::pin(ctx.shared.contexts.fetch_current(ctx.lease.job, &ctx.job)).await?;
         let stored =
             BTreeSet::from_iter(current.protected_partitions.iter().map(|spec| spec.table.0));
-        let tables = (0u32..).zip(&ctx.plan()?.tables);
+        let plan = ctx.whole_plan().await?;
+        let tables = (0u32..).zip(&plan.tables);
         let read_later = tables.filter(|(no, _)| !stored.contains(no));
         guarded.extend(read_later.map(|(_, table)| table.source.clone()));
     }

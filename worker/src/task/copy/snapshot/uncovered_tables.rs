@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 
 use common::base::error_code::{Code, Failure};
-use common::schema::PartitionRole;
+use common::plan::Plan;
+use common::schema::{PartitionRole, TableSchema};
 use connector_base::{Error, ReadRequest, Result};
 
 use crate::runtime::work_unit_context::TaskContext;
@@ -18,19 +19,21 @@ pub(super) async fn read_baseline(ctx: &TaskContext) -> Result<Option<String>> {
     Ok((!checksums.is_empty()).then(|| serde_json::json!(checksums).to_string()))
 }
 
+/// If the snapshot covers no table, two equal reads of each prove a common state.
+fn has_covered_table(plan: &Plan) -> bool {
+    let mut tables = plan.tables.iter();
+    plan.snapshot && tables.any(|table| !table.source.non_transactional)
+}
+
 async fn read_checksums(ctx: &TaskContext) -> Result<Checksums> {
     let (plan, source, mut checksums) = (ctx.plan()?, ctx.source()?, Checksums::new());
-    // If the snapshot covers no table, two equal reads of each prove a common state.
-    if !plan.snapshot
-        || plan
-            .tables
-            .iter()
-            .all(|table| table.source.non_transactional)
-    {
+    if !has_covered_table(plan) {
         return Ok(checksums);
     }
     for table in &plan.tables {
-        if table.source.non_transactional || table.source.member == Some(PartitionRole::Root) {
+        // A checksum makes the table's writers wait, which `allow_changing_source` spares them.
+        let must_keep_rows = table.source.non_transactional && !ctx.job.spec.allow_changing_source;
+        if must_keep_rows || table.source.member == Some(PartitionRole::Root) {
             let request = ReadRequest::whole_source(table);
             let checksum = source.checksum_outside_snapshots(&request).await?;
             checksums.extend(checksum.map(|checksum| (table.source.full_name(), checksum)));
@@ -39,7 +42,7 @@ async fn read_checksums(ctx: &TaskContext) -> Result<Checksums> {
     Ok(checksums)
 }
 
-/// Returns the tables whose checksums have changed since the job's last snapshot. Fails if any table
+/// Returns the uncovered tables that may have changed since the job's last snapshot. Fails if any table
 /// may be inconsistent, unless the user has allowed that.
 pub(super) async fn confirm(ctx: &TaskContext) -> Result<Vec<String>> {
     let current = Box::pin(ctx.shared.contexts.fetch_current(ctx.lease.job, &ctx.job)).await?;
@@ -56,8 +59,16 @@ pub(super) async fn confirm(ctx: &TaskContext) -> Result<Vec<String>> {
             .filter(|(name, sum)| after.get(name) != Some(sum));
         changed.extend(differing.map(|(name, _)| name));
     }
+    if ctx.job.spec.allow_changing_source {
+        let plan = ctx.plan()?;
+        if has_covered_table(plan) {
+            let tables = plan.tables.iter().map(|table| &table.source);
+            let unchecked = tables.filter(|table| table.non_transactional);
+            changed.extend(unchecked.map(TableSchema::full_name));
+        }
+        return Ok(changed);
+    }
     let what = match (changed.as_slice(), current.inconsistency_notes.as_slice()) {
-        _ if ctx.job.spec.allow_changing_source => return Ok(changed),
         ([], []) => return Ok(changed),
         ([], notes) => notes.join("\n"),
         (names, _) => format!(
