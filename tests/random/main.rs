@@ -341,7 +341,7 @@ fn examples_of_the_extra_features_pass() {
         "postgres postgres follow shared-sequence cutover",
         "mysql9 mysql9 restore json-documents",
         "sqlite mariadb follow truncate json-documents cutover",
-        "postgres postgres restore restore-beside",
+        "postgres postgres restore restore-beside existing-roles",
         "postgres postgres follow mask-rule masked-key verify reload",
         "mariadb sqlite copy mask-rule masked-key",
         "postgres postgres restore superuser definer-function existing-roles masked-key counters",

@@ -80,7 +80,7 @@ pub const EXTRA_SETUPS: &[(Setup, u64, &str)] = &[
     (Setup::RestoreBeside, 50, "restore from-postgres same-engine !stock-source !standby-source"),
     (Setup::DefinerFunction, 50, "superuser from-postgres same-engine !cutover"),
     (Setup::ScheduledEvent, 50, "copy|restore superuser from-mariadb to-mariadb"),
-    (Setup::ExistingRoles, 60, "restore superuser same-engine !from-sqlite"),
+    (Setup::ExistingRoles, 60, "restore same-engine !from-sqlite superuser|from-postgres superuser|!row-security"),
     (Setup::Counters, 40, "!append !one-database-group"),
 ];
 

@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::time::{Duration, SystemTime};
 
+use test_support::accounts;
 use test_support::test_env::{Database, Kind};
 use test_support::wait::pause;
 
@@ -239,6 +240,9 @@ impl Run<'_> {
     async fn restore(&mut self, name: &str, url: &str, expected: &SourceState) -> Checked {
         let dir = self.dir.join(name);
         std::fs::create_dir(&dir).expect("writable");
+        if self.story.has(Setup::Superuser) {
+            accounts::use_superuser(&dir, "the story has drawn it");
+        }
         let site = Site::open(self.story, Side::Target, &dir.join("restored.db")).await;
         let mut job = Job::new(self.story, &dir, [url, &site.url]);
         let judged = async {
