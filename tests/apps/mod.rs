@@ -133,8 +133,12 @@ async fn moves(from: Kind, targets: &[Kind]) {
             assert_steps(&portable_steps(app), &created, &created_title).await;
         }
         let own = create_app_database(&lab, to, "own").await;
-        let args = [&["--target-mode", "truncate"], accept_args(from)].concat();
-        lab.copy(&source, &own, &args).await;
+        let args = [
+            &["--target-mode", "truncate"],
+            accept_args(from),
+            lost_constraint_args(from),
+        ];
+        lab.copy(&source, &own, &args.concat()).await;
         assert_all_apps_work(&own, &title).await;
     }
     assert_all_apps_work(&source, "on the source").await;
@@ -148,8 +152,8 @@ fn cast_args(from: Kind, to: Kind) -> &'static [&'static str] {
     }
 }
 
-/// Returns the `--accept` options required for tables that Sterna creates. On SQLite, Django checks its
-/// JSON text with a function that is not translated.
+/// Returns the `--accept` options for constraints that are not translated. On SQLite, Django checks its
+/// JSON text with `JSON_VALID`.
 fn lost_constraint_args(from: Kind) -> &'static [&'static str] {
     match from {
         Sqlite => &["--accept=omitted-integrity:on shop_order"],
