@@ -48,10 +48,18 @@ impl AccessMigration<'_> {
         let mut rules = self.read_rules().await?;
         let strategy = self.plan.map(|plan| &plan.strategy);
         let kept = strategy.map(|strategy| rules_of_owners(&rules, &strategy.kept_owners));
+        let spared = match strategy {
+            Some(strategy) => strategy.existing_accounts.clone(),
+            // A rehearsal before planning must not demand a change that the restore withholds.
+            None if self.spec.grants && self.spec.source.is_archive() => {
+                self.target.writable()?.accounts().await?.existing
+            }
+            None => BTreeSet::new(),
+        };
         rules.retain(|rule| {
             let is_setting = rule.kind == AccessKind::Setting && rule.account == PUBLIC;
             (self.spec.grants || (is_setting && self.spec.migrates_database_settings()))
-                && !strategy.is_some_and(|strategy| rule.widens(&strategy.existing_accounts))
+                && !rule.widens(&spared)
         });
         rules.extend(kept.into_iter().flatten());
         let member = self.plan.and_then(|plan| plan.strategy.group.as_ref());

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use common::base::error_code::ErrorClass;
-use common::cdc::refresh_planned_objects::{is_alteration, revises_objects};
+use common::cdc::refresh_planned_objects::{former_objects, is_alteration, revises_objects};
 use common::plan::Plan;
 use common::plan::preflight_result::{Check, CheckScope};
 use common::schema::SchemaObject;
@@ -92,7 +92,16 @@ pub(crate) async fn review_later_owners(
     {
         let mut objects = objects.to_vec();
         objects.retain(|object| !is_alteration(object) && spec.excluding(object).is_none());
-        keep_owners(access, &objects, &read_rules(access).await?, &mut found).await?;
+        // What the source has created or altered is the job's, even if the target has it by now.
+        let planned = BTreeSet::from_iter(former_objects(plan).iter().map(|old| &old.statements));
+        let changed = objects
+            .iter()
+            .filter(|now| !planned.contains(&now.statements));
+        let changed = BTreeSet::from_iter(changed.map(|object| bare_name(&object.name)));
+        let mut foreign = foreign_objects(access).await?;
+        foreign.retain(|object| !changed.contains(&bare_name(object)));
+        let rules = read_rules(access).await?;
+        keep_owners(access, &objects, (&rules, foreign), &mut found).await?;
     }
     let mut inventory = Inventory::default();
     inventory.extend(found.items);
@@ -119,7 +128,8 @@ async fn find(access: &AccessMigration<'_>, plan: &Plan) -> Result<Findings> {
             .extend(database_grants(access, plan, &rules).await?);
     }
     if !spec.grants && enforces_limits(access.target) {
-        keep_owners(access, &plan.objects, &rules, &mut found).await?;
+        let foreign = foreign_objects(access).await?;
+        keep_owners(access, &plan.objects, (&rules, foreign), &mut found).await?;
         found
             .items
             .extend(opened_routines(access, plan, rules).await?);
@@ -137,11 +147,10 @@ fn lost_protection(kind: &str, name: &str, note: String) -> Item {
 async fn keep_owners(
     access: &AccessMigration<'_>,
     objects: &[SchemaObject],
-    rules: &[AccessRule],
+    (rules, foreign): (&[AccessRule], BTreeSet<String>),
     found: &mut Findings,
 ) -> Result<()> {
     let accounts = access.target.writable()?.accounts().await?;
-    let foreign = foreign_objects(access).await?;
     let (touching, rules): (Vec<_>, Vec<_>) = rules
         .iter()
         .cloned()

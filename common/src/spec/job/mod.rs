@@ -539,16 +539,15 @@ impl JobSpec {
     /// Returns whether the target runs the scheduled jobs once the job has completed without a cutover.
     /// Only a live job for all of the data hands the source's role to the target; any other copy exists
     /// beside its source.
-    pub fn starts_scheduled_jobs(&self) -> bool {
-        const CODE_KINDS: [&str; 5] = ["view ", "trigger ", "event ", "function ", "procedure "];
-        let is_code = |glob: &String| CODE_KINDS.iter().any(|kind| glob.starts_with(kind));
+    pub fn starts_scheduled_jobs(&self, has_excluded_tables: bool) -> bool {
         // The shards of a split have all rows together.
         let hides_data = |rule: &TableRule| {
             rule.filter.is_some() || rule.columns.iter().any(|column| column.hides_values())
         };
-        let is_whole = self.include.iter().all(|glob| glob == "*")
-            && self.exclude.iter().all(is_code)
-            && !self.rules.iter().any(hides_data);
+        // Without patterns, only internal tables are excluded.
+        let omits_tables =
+            has_excluded_tables && !(self.include.is_empty() && self.exclude.is_empty());
+        let is_whole = !omits_tables && !self.rules.iter().any(hides_data);
         self.start_scheduled_jobs || (self.follow == FollowMode::Live && is_whole)
     }
 
@@ -701,12 +700,6 @@ impl JobSpec {
             accept: implied.chain(casts.cloned()).collect(),
             ..self.clone()
         }
-    }
-
-    /// Returns the exclude patterns that match none of `names`. A typo in one would copy a table
-    /// that was meant to be excluded.
-    pub fn idle_excludes(&self, names: &[&str]) -> Vec<String> {
-        glob_pattern::unmatched_patterns(&self.exclude, names)
     }
 }
 

@@ -164,6 +164,12 @@ impl JobSpec {
             .any(|glob| Pattern::stored(glob).is_match(table))
     }
 
+    /// Returns the exclude patterns that match none of `names`. A typo in one would copy a table
+    /// that was meant to be excluded.
+    pub fn idle_excludes(&self, names: &[&str]) -> Vec<String> {
+        unmatched_patterns(&self.exclude, names)
+    }
+
     /// Returns whether the job's rules and exclusions must also hold for the tables that they do not
     /// name. Those of reverse replication are derived from a plan, and hide nothing from a user.
     pub fn hides_related_data(&self) -> bool {

@@ -7,10 +7,12 @@ use common::base::error_code::{Code, Failure};
 use common::base::id::TableNo;
 use common::cdc::refresh_planned_objects::former_objects;
 use common::cutover::{CutoverTask, Side, schema_changes};
+use common::plan::Plan;
 use common::plan::preflight_result::{Check, CheckOutcome, CheckScope};
 use common::protocol::task::TaskResult;
 use common::schema::access_limits::{AccessLimits, row_security_by_table};
 use common::schema::{ObjectStage, TableRef, TableSchema};
+use common::spec::job::JobSpec;
 use connector_base::shared::preflight::check_result_builders::{check_not_run, format_name_list};
 use connector_base::{Result, Role};
 
@@ -151,13 +153,10 @@ async fn check_new_side(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Che
             object.optional |= !is_unchanged;
             object
         });
-        let keeps_owners = !plan.strategy.kept_owners.is_empty();
-        let with_rules = migrates_grants || keeps_owners || spec.migrates_database_settings();
-        if !is_unchanged && step.is_first {
-            checks.extend(Box::pin(check_later_owners(ctx, &migration)).await?);
-        }
+        let with_rules = migrates_grants || migrates_some_access(plan, spec);
         checks.push(migration.rehearse(with_rules, objects.collect()).await);
         if step.is_first {
+            checks.extend(Box::pin(check_later_owners(ctx, &migration, is_unchanged)).await?);
             checks.extend(target.writable()?.check_namesakes(plan, spec).await?);
             checks.extend(target.writable()?.check_definers(plan, spec).await?);
         }
@@ -238,11 +237,20 @@ async fn compare_row_security(ctx: &TaskContext, step: &CutoverTask) -> Result<O
     Ok((!names.is_empty()).then_some(check))
 }
 
+/// Returns whether the job migrates some owners or settings even without `--grants`.
+fn migrates_some_access(plan: &Plan, spec: &JobSpec) -> bool {
+    !plan.strategy.kept_owners.is_empty() || spec.migrates_database_settings()
+}
+
 /// Fails if an object that the source has gained would run as Sterna's role.
 async fn check_later_owners(
     ctx: &TaskContext,
     access: &AccessMigration<'_>,
+    is_unchanged: bool,
 ) -> Result<Option<Check>> {
+    if is_unchanged {
+        return Ok(None);
+    }
     let seen = access.source.inspect(Role::Source, access.spec).await?;
     // The `definitions` check reports a source that cannot be planned.
     let Ok((now, _)) = schema_check::replan(ctx, seen) else {

@@ -11,6 +11,7 @@ use common::plan::{Plan, TablePlan, naming};
 use common::schema::table_index::TableIndex;
 use common::schema::{TableRef, TableSchema};
 use common::spec::job::{JobSpec, ReloadSpec, TargetMode};
+use common::spec::transform_rules::InheritedRule;
 use connector_base::shared::preflight::check_result_builders::format_name_list;
 use connector_base::{Connector, Error, Result, TargetTableState};
 
@@ -26,6 +27,7 @@ pub(crate) async fn ensure_absent_from_target(
     ctx: &TaskContext,
     target: &dyn Connector,
     tables: &[TableSchema],
+    inherited: &[InheritedRule],
 ) -> Result<()> {
     let spec = &ctx.job.spec;
     let Some(reload) = &spec.reload else {
@@ -33,7 +35,8 @@ pub(crate) async fn ensure_absent_from_target(
     };
     let (parent_ctx, suspended) = Box::pin(parent_context(ctx, target, reload)).await?;
     let (parent, plan) = (&parent_ctx.job, parent_ctx.plan()?);
-    Box::pin(ensure_rules_apply(spec, reload, &parent_ctx, tables)).await?;
+    let effective = spec.inherit(inherited);
+    Box::pin(ensure_rules_apply(&effective, reload, &parent_ctx, tables)).await?;
     let keeps_rows = !parent.spec.is_destructive();
     let known: BTreeSet<String> = plan.tables.iter().map(|it| it.source.full_name()).collect();
     if spec.staging().is_none() {
@@ -103,16 +106,13 @@ async fn ensure_rules_apply(
     let listed = source.source_tables(&parent.job.spec).await?;
     let apart = load_checkpoint(parent).await?.apart;
     ensure_hidden_by_name(&selection, plans, &apart, &listed, &Vec::from_iter(tables))?;
-    let engine = parent.plan()?.source.engine;
-    let (spec, tables) = (
-        spec.with_inherited_rules(engine, &listed),
-        TableIndex::new(tables),
-    );
+    let tables = TableIndex::new(tables);
     for plan in plans {
         if let Some(now) = tables.get(&plan.source.schema, &plan.source.name) {
-            let added = now.columns.iter().filter(|column| {
-                plan.source.column(&column.name).is_none() && !engine.dialect().is_hidden(column)
-            });
+            let added = now
+                .columns
+                .iter()
+                .filter(|column| plan.source.column(&column.name).is_none() && !column.is_implicit);
             ensure_columns_named(plan, spec.rule_of(now), added)?;
         }
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use common::archive::{COPIES_FOLDER, is_backup_name};
 use common::base::error_code::{Code, ErrorClass, Failure};
-use common::schema::{Engine, TableSchema};
+use common::schema::TableSchema;
 use common::spec::job::JobSpec;
 use common::spec::transform_rules::{ColumnRule, InheritedRule};
 use connector_base::shared::connection::secrets::Secrets;
@@ -20,7 +20,7 @@ use crate::store::schema_file::BackupSchema;
 pub async fn ensure_named(
     spec: &JobSpec,
     inherited: &[InheritedRule],
-    (engine, tables): (Engine, &[TableSchema]),
+    tables: &[TableSchema],
     secrets: &Secrets,
 ) -> Result<()> {
     // An incremental backup leaves an altered table to the job that copies it again.
@@ -53,7 +53,7 @@ pub async fn ensure_named(
             let added = now.columns.iter().filter(|column| {
                 before.column(&column.name).is_none()
                     && rule.of(&column.name).is_none()
-                    && !engine.dialect().is_hidden(column)
+                    && !column.is_implicit
             });
             unnamed.extend(added.map(|column| format!("{name}.{}", column.name)));
         }

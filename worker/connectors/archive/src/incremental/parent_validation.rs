@@ -215,7 +215,10 @@ pub async fn read_base_tables(
     let is_transformed = !spec.rules.is_empty()
         || !spec.casts.is_empty()
         || !naming::schema_renames(spec).is_empty();
-    let is_known = !is_transformed || schema.tables.iter().any(|table| table.source.is_some());
+    // The only transformed tables may be outdated. A version that lists those also records definitions.
+    let is_known = !is_transformed
+        || !manifest.table_changes.outdated.is_empty()
+        || schema.tables.iter().any(|table| table.source.is_some());
     let has_same_options = manifest.source.selection() == Some(&spec.backup_scope().selection)
         && spec.source.engine() == Some(schema.engine);
     let tables = schema.tables.iter().map(|table| table.source().clone());

@@ -151,7 +151,7 @@ pub(crate) fn ensure_hidden(
             // Nothing shows that two tables with the same columns have exchanged their names.
             let is_twin = spec.hides_related_data()
                 && now.member.is_none()
-                && column_names(spec, now).eq(column_names(spec, &plan.source));
+                && column_names(now).eq(column_names(&plan.source));
             if is_twin || may_be_renamed(plan, presence, now, is_new) {
                 return Err(renamed_refusal(name, &old, presence));
             }
@@ -223,14 +223,11 @@ fn may_be_renamed(plan: &TablePlan, presence: Presence, now: &TableSchema, is_ne
 }
 
 /// Omits implicit columns: an SQLite table has its `rowid` only if it has no rule.
-fn column_names<'t>(spec: &JobSpec, table: &'t TableSchema) -> impl Iterator<Item = &'t String> {
-    let engine = spec.source.engine();
-    let is_declared =
-        move |column: &&Column| engine.is_none_or(|engine| !engine.dialect().is_hidden(column));
+fn column_names(table: &TableSchema) -> impl Iterator<Item = &String> {
     table
         .columns
         .iter()
-        .filter(is_declared)
+        .filter(|column| !column.is_implicit)
         .map(|column| &column.name)
 }
 

@@ -62,6 +62,7 @@ pub(crate) struct Observed {
 }
 
 impl CdcTask<'_> {
+    /// Fails if an excluded table partition was attached, because a table sync would copy its rows.
     pub(super) async fn observe(
         &mut self,
         buffer: &mut ApplyBuffer<'_>,
@@ -109,7 +110,6 @@ impl CdcTask<'_> {
         if let Some(error) = lost_log.filter(|_| may_reveal_data(buffer, &stale, &catalog)) {
             return Err(error);
         }
-        // A table sync would copy the rows that a table partition had before it was attached.
         ensure_partitions_included(&ctx.job.spec, ctx.plan()?, &catalog.tables)?;
         trace.objects.clone_from(&catalog.objects);
         let current = trace.changed.iter().filter_map(|(no, traced)| {
