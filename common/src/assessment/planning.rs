@@ -177,19 +177,17 @@ impl TrialPlanner<'_> {
         }
         // A job file cannot name a column whose name is empty.
         if self.plan_table(&reduced).is_err() || findings.iter().any(|it| it.column.is_empty()) {
-            let advice = format!(
-                "the table is not copied, and its rows were not scanned; or: {}",
-                failure.fixes.join("; ")
-            );
+            let mut advice = "the table is not copied, and its rows were not scanned".to_owned();
+            if !failure.fixes.is_empty() {
+                advice += &format!("; or: {}", failure.fixes.join("; "));
+            }
             let finding = Finding::new(
                 "unsupported-table",
                 Severity::Blocking,
                 (&name, ""),
                 failure.what,
             );
-            findings = vec![
-                finding.with_choice(Resolution::ExcludeTable, advice.trim_end_matches("; or: ")),
-            ];
+            findings = vec![finding.with_choice(Resolution::ExcludeTable, advice)];
         }
         Ok(findings)
     }

@@ -75,11 +75,7 @@ fn compare_columns(
         table.unconverted_rows(),
         Vec::new(),
     );
-    for target in found
-        .columns
-        .iter()
-        .filter(|it| !engine.dialect().is_hidden(it))
-    {
+    for target in found.columns.iter().filter(|column| !column.is_implicit) {
         let is_same = |it: &&Column| engine.facts().names.alike(&it.name, &target.name);
         let declared = parse_canonical_type(engine, &target.native_type);
         let Some(column) = source.columns.iter().find(is_same) else {

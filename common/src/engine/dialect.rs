@@ -188,12 +188,6 @@ pub trait Dialect: Sync {
         false
     }
 
-    /// Returns whether the column is a synthetic one that represents the engine's internal row id.
-    fn is_hidden(&self, column: &Column) -> bool {
-        let _ = column;
-        false
-    }
-
     /// Returns whether the column's collation ignores trailing spaces.
     fn pads(&self, column: &Column) -> bool {
         let _ = column;

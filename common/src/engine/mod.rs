@@ -35,7 +35,6 @@ pub use self::dialect::{
     Dialect, MappingContext, MappingDiagnostics, RenameOutcome, TableInheritance,
 };
 pub use self::sql_dialect::CaseRules;
-pub use self::sqlite::HIDDEN_ROWID;
 pub use self::table_definitions::top_level_words;
 use crate::schema::{EndpointFacts, Engine};
 use crate::sql::lexer::{CommentStyle, Syntax};

@@ -164,6 +164,9 @@ pub struct Column {
     /// timestamps as text, so this decides whether a bound in a view is inclusive.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub always_has_fraction: bool,
+    /// SQLite: the column stands for the rowid of a table that declares no alias for it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_implicit: bool,
     /// MySQL: character set and collation of a text column.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub charset: Option<String>,
@@ -196,6 +199,7 @@ impl Column {
     pub fn new(name: &str, native_type: &str, canonical: CanonicalType) -> Column {
         Column {
             always_has_fraction: false,
+            is_implicit: false,
             name: name.to_owned(),
             native_type: native_type.to_owned(),
             canonical,

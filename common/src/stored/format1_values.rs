@@ -34,7 +34,7 @@ const SHARD_RULES: [&str; 3] = [
     "(reference tables of a merge)",
 ];
 
-/// Converts the suspensions, job options, rules, schema differences and failures at any depth of `document`.
+/// Converts the suspensions, job options, rules, columns, schema differences and failures at any depth of `document`.
 pub(super) fn migrate(document: &mut Document) {
     document.items().into_iter().for_each(migrate);
     // A side of a cast was wrapped in an object if it had a clause or named a class.
@@ -62,6 +62,13 @@ pub(super) fn migrate(document: &mut Document) {
     }
     if document["table"].is_str() {
         type_derived_filter(document);
+    }
+    // Other engines spell the type in lower case, so this is never a user's comment.
+    if document["comment"].as_str() == Some("the row's own number")
+        && document["native_type"].as_str() == Some("INTEGER")
+    {
+        document.take_field("comment");
+        document.set_field("is_implicit", true.into());
     }
     let kind = document["kind"].as_str().unwrap_or_default();
     if let Some(kind) = kind.strip_prefix("target_only_").map(str::to_owned) {

@@ -74,6 +74,7 @@ mod tests {
 
     use super::*;
     use crate::cdc::{Checkpoint, StaleCause, SuspensionKind};
+    use crate::schema::{CanonicalType, Column};
     use crate::spec::group::shards;
     use crate::spec::job::JobSpec;
     use crate::spec::transform_rules::{DerivedFilter, TableRule};
@@ -168,6 +169,17 @@ mod tests {
             (difference.kind.as_str(), difference.is_target_only),
             ("index", true)
         );
+    }
+
+    #[test]
+    fn only_the_comment_of_a_rowid_becomes_a_flag() {
+        for (native_type, is_implicit) in [("INTEGER", true), ("integer", false)] {
+            let mut old = json!(Column::new("rowid", native_type, CanonicalType::Any));
+            old["comment"] = json!("the row's own number");
+            let column: Column = read(&old);
+            assert_eq!(column.is_implicit, is_implicit);
+            assert_eq!(column.comment.is_empty(), is_implicit);
+        }
     }
 
     #[test]

@@ -44,7 +44,7 @@ use common::spec::job::{FollowMode, JobSpec, TargetMode};
 use common::transform::table_schema;
 use common::verify::schema_drift_and_failures::replan;
 use connector_base::shared::connection::secrets::Secrets;
-use connector_base::shared::preflight::check_result_builders::{self, format_name_list};
+use connector_base::shared::preflight::check_result_builders::format_name_list;
 use connector_base::{CheckRequest, Connector, Error, Inspection, Result, Role, TargetTableState};
 
 pub use self::overwritten_tables::{OverwrittenTable, find_overwritten_tables, list_target_tables};
@@ -555,14 +555,9 @@ pub fn blocking_error(checks: &[Check]) -> Option<Error> {
     });
     let mut failure = Failure::new(code, messages.collect::<Vec<_>>().join("; "));
     for check in &failed {
-        let fixes = check.fixes.iter().cloned();
-        let fixes: Vec<String> = match check.end {
-            CheckScope::Target => fixes.map(check_result_builders::label_target_fix).collect(),
-            CheckScope::Source | CheckScope::Both => fixes.collect(),
-        };
         // Both sides can fail the same check.
-        if !failure.fixes.ends_with(&fixes) {
-            failure.fixes.extend(fixes);
+        if !failure.fixes.ends_with(&check.fixes) {
+            failure.fixes.extend_from_slice(&check.fixes);
         }
     }
     // An interrupted check has no result, so the job retries it.

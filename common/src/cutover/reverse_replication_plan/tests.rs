@@ -32,6 +32,7 @@ fn plain_job(from: Engine, to: Engine) -> JobSpec {
 fn column(name: &str, native: &str, canonical: CanonicalType) -> Column {
     Column {
         always_has_fraction: false,
+        is_implicit: false,
         name: name.to_owned(),
         native_type: native.to_owned(),
         canonical,

@@ -25,10 +25,6 @@ use crate::schema::log_gap::LogGap;
 use crate::schema::{CanonicalType, Column, Index, Omission, TableSchema};
 use crate::sql::lexer::TokenKind;
 
-/// The comment that marks the synthetic column for a rowid without an alias. SQLite has no column
-/// comments, so it cannot collide with a user's comment.
-pub const HIDDEN_ROWID: &str = "the row's own number";
-
 pub(super) struct SqliteDialect;
 
 /// Returns whether a constraint of the table has `ON CONFLICT IGNORE` or `ON CONFLICT REPLACE`.
@@ -255,10 +251,6 @@ impl Dialect for SqliteDialect {
         matches!(table.primary_key.as_slice(), [key] if key == name)
             && !table.native_options.contains("WITHOUT ROWID")
             && table.column(name).is_some_and(declared)
-    }
-
-    fn is_hidden(&self, column: &Column) -> bool {
-        column.comment == HIDDEN_ROWID
     }
 
     fn folds_case(&self, column: &Column) -> bool {

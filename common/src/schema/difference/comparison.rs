@@ -124,15 +124,6 @@ impl TableDifference {
     pub fn by_name(engine: Engine, before: &TableSchema, after: &TableSchema) -> Self {
         Self::between(engine, before, after, &origins_by_name(before, after))
     }
-
-    /// Like [`Self::by_name`], but without the properties that only the tables' native texts show.
-    pub fn for_any_engine(before: &TableSchema, after: &TableSchema) -> Self {
-        let [before, after] = [before, after].map(|table| TableSchema {
-            native_ddl: None,
-            ..table.clone()
-        });
-        Self::by_name(Engine::ALL[0], &before, &after)
-    }
 }
 
 /// Returns the properties of the native texts that both definitions have, unless these are equal.

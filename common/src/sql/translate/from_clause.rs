@@ -332,7 +332,7 @@ impl<'a> Context<'a> {
     ) -> Result<Vec<Output>> {
         let mut columns = Vec::new();
         for pair in source.columns.iter().zip(&target.columns) {
-            if !self.from.engine.dialect().is_hidden(pair.0) {
+            if !pair.0.is_implicit {
                 let sql = format!("{alias}.{}", self.quote(&pair.1.name));
                 columns.push(Output {
                     name: pair.0.name.clone(),

@@ -43,8 +43,7 @@ pub(crate) fn compare_columns(
     other: &TableSchema,
     found: &mut Vec<SchemaDifference>,
 ) {
-    let dialect = context.engine.dialect();
-    let visible = |column: &&Column| !dialect.is_hidden(column);
+    let visible = |column: &&Column| !column.is_implicit;
     for column in planned.columns.iter().filter(visible) {
         match find_column(context.engine, other, &column.name) {
             Some(actual) => compare_column(context, planned, (column, actual), found),

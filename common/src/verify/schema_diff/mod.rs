@@ -534,7 +534,7 @@ mod tests {
             tables: &[],
         };
         let (mut planned, mut other) = (table(), table());
-        planned.columns[2].comment = crate::engine::HIDDEN_ROWID.to_owned();
+        planned.columns[2].is_implicit = true;
         other.columns.truncate(2);
         let mut found = Vec::new();
         compare_table(context, &planned, &other, &mut found);

@@ -126,7 +126,13 @@ impl State {
             WorkUnit::Partition(no) => job.failed_table(no, &failure),
             WorkUnit::Task(no) => job.task(no).and_then(|task| task.kind.table()),
         };
-        self.fail(lease.job, self.annotate_failure(lease, failure));
+        let plan = job.plan.as_ref().filter(|_| job.spec.reload.is_some());
+        let reloaded = plan.and_then(|plan| plan.tables.get(table?.0 as usize));
+        let reloaded = reloaded.map(|table| table.source.full_name());
+        let mut failure = self.annotate_failure(lease, failure);
+        // A failed reload ends, so only the failure tells its parent job the table.
+        failure.table = failure.table.or(reloaded);
+        self.fail(lease.job, failure);
         if let Some(job) = self.jobs.get_mut(&lease.job) {
             job.failed_on = table.filter(|_| job.failure.is_some());
         }

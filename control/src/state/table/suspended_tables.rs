@@ -16,6 +16,9 @@ use common::plan::naming::shell_word;
 use common::schema::{TableSchema, table_hierarchy};
 use common::spec::job::{DriftMode, JobSpec, exact_pattern};
 
+/// Maximum number of tables that the remedies of a failure name.
+const NAMES_MAX: usize = 20;
+
 impl Job {
     /// Returns the job's specification with `patterns` as its include list.
     pub(super) fn spec_with_includes(&self, patterns: &[String]) -> JobSpec {
@@ -296,12 +299,10 @@ impl Job {
                 None => {}
             }
         }
-        let is_named = |name: &String| {
-            self.not_reloaded
-                .get(name)
-                .is_some_and(|why| why.what.contains(name))
-        };
-        let (first, _) = left.iter().min_by_key(|(name, _)| !is_named(name))?.clone();
+        let (first, _) = left
+            .iter()
+            .min_by_key(|(name, _)| !self.has_failed_reload(name))?
+            .clone();
         let messages: Vec<String> = { left.iter() }
             .map(|(name, why)| format!("table {name} is out of sync with the source: {why}"))
             .collect();
@@ -321,8 +322,7 @@ impl Job {
             .not_reloaded
             .iter()
             .filter(|(table, _)| missed.contains(&table.as_str()));
-        // Tables that were reloaded together share one failure, so prefer the table that it names.
-        if let Some((table, why)) = failed.min_by_key(|(table, why)| !why.what.contains(*table)) {
+        if let Some((table, why)) = failed.min_by_key(|(table, _)| !self.has_failed_reload(table)) {
             failure
                 .what
                 .push_str(&format!("; {table} could not be copied: {}", why.what));
@@ -333,7 +333,6 @@ impl Job {
 
     /// Returns the next steps for those of `tables` that the job will not reload by itself.
     pub(crate) fn unsynced_table_remedies(&self, tables: &[TableStatus]) -> Vec<Remedy> {
-        const NAMES_MAX: usize = 20;
         let names = tables
             .iter()
             .filter(|table| matches!(table.state, TableState::New | TableState::Suspended))
@@ -341,7 +340,7 @@ impl Job {
         let failed = names
             .clone()
             .filter_map(|name| Some((name, self.not_reloaded.get(name)?)));
-        if let Some((name, why)) = failed.min_by_key(|(name, why)| !why.what.contains(*name)) {
+        if let Some((name, why)) = failed.min_by_key(|(name, _)| !self.has_failed_reload(name)) {
             // One table fails all that were reloaded with it.
             let failed_alike = |other: &&str| {
                 self.not_reloaded
@@ -369,6 +368,19 @@ impl Job {
         vec![self.spec.reload_action(&names.join(",")).into()]
     }
 
+    /// Returns whether `table` is known to have made its reload fail. Tables that were reloaded together
+    /// share one failure.
+    fn has_failed_reload(&self, table: &str) -> bool {
+        let Some(why) = self.not_reloaded.get(table) else {
+            return false;
+        };
+        let mut sharing = self.not_reloaded.iter().filter(|(_, other)| *other == why);
+        match &why.table {
+            Some(cause) => cause == table,
+            None => sharing.all(|(name, _)| name == table),
+        }
+    }
+
     /// Returns the remedies for a table whose reload failed.
     pub(super) fn failed_reload_remedies(&self, table: &str, why: &Failure) -> Vec<Remedy> {
         self.remedies_with_retry(table, why, self.retry_reload_action(table).into())
@@ -376,24 +388,35 @@ impl Job {
 
     fn remedies_with_retry(&self, table: &str, why: &Failure, again: Remedy) -> Vec<Remedy> {
         let again = again.for_tables(table);
+        let is_exclusion = |fix: &Remedy| fix.kind() == StepKind::ExcludeTable;
+        // A refusal that offers to exclude the table addresses the user, and would recur.
+        let is_refusal = why.remedies().iter().any(is_exclusion);
         let mut fixes = match why.code {
             // The table was altered repeatedly, and the original remedies refer to the internal
             // reload job.
-            Code::SchemaDrift => vec![again],
+            Code::SchemaDrift if !is_refusal => vec![again],
             _ if self.spec.shares_tables() => Vec::new(),
             // The same safeguard would refuse another plain reload.
             Code::TargetActive => why.remedies(),
             _ => {
                 let mut fixes = why.remedies();
-                fixes.retain(|fix| fix.kind() != StepKind::ExcludeTable);
+                fixes.retain(|fix| !is_exclusion(fix));
                 fixes.push(again.effect("retries the reload after the cause is fixed"));
                 fixes
             }
         };
-        let pattern = shell_word(&exact_pattern(table));
-        let exclude =
-            format!("-x {pattern} (`exclude` in the job file): continues without this table");
-        fixes.push(Remedy::new(StepKind::ExcludeTable, exclude));
+        // If the cause is unknown, the user chooses among the tables, with the help of the message.
+        let sharing = self.not_reloaded.iter().filter(|(_, other)| *other == why);
+        let suspects = match &why.table {
+            Some(cause) => vec![cause],
+            None => Vec::from_iter(sharing.map(|(name, _)| name).take(NAMES_MAX)),
+        };
+        fixes.extend(suspects.into_iter().map(|name| {
+            let pattern = shell_word(&exact_pattern(name));
+            let exclude =
+                format!("-x {pattern} (`exclude` in the job file): continues without this table");
+            Remedy::new(StepKind::ExcludeTable, exclude)
+        }));
         fixes
     }
 }

@@ -9,7 +9,7 @@ use common::base::remedy::{Action, Remedy};
 use common::cdc::{FollowMode, UnreplicatedTables};
 use common::plan::{Plan, TablePlan, mapping};
 use common::schema::difference::{TableChange, TableDifference, are_same_objects};
-use common::schema::{Column, Engine, TableSchema};
+use common::schema::{Engine, TableSchema};
 use common::spec::job::DriftMode;
 use connector_base::{Error, Inspection, Result, Role};
 
@@ -146,17 +146,14 @@ fn other_altered_tables(
 
 /// Removes the hidden row number from a source table unless its plan has one. A table that was added
 /// in place keeps the target's row numbers, unlike the other tables of its job.
-pub(crate) fn omit_unplanned_row_number(
-    ctx: &TaskContext,
-    planned: &TablePlan,
-    now: &mut TableSchema,
-) {
-    let is_hidden = |column: &Column| {
-        ctx.plan()
-            .is_ok_and(|plan| plan.source.engine.dialect().is_hidden(column))
-    };
-    if !planned.source.columns.iter().any(is_hidden) {
-        now.columns.retain(|column| !is_hidden(column));
+pub(crate) fn omit_unplanned_row_number(planned: &TablePlan, now: &mut TableSchema) {
+    if !planned
+        .source
+        .columns
+        .iter()
+        .any(|column| column.is_implicit)
+    {
+        now.columns.retain(|column| !column.is_implicit);
     }
 }
 
@@ -172,7 +169,7 @@ pub(crate) fn difference_from_plan(
 ) -> Result<TableDifference> {
     let (plan, mut now) = (ctx.plan()?, now.clone());
     let (from, to) = (plan.source.engine, plan.target.engine);
-    omit_unplanned_row_number(ctx, planned, &mut now);
+    omit_unplanned_row_number(planned, &mut now);
     mapping::prepare_canonical_read(&mut now, &ctx.job.spec, from, to);
     if from != to || plan.target.archive.is_some() {
         // Planning decides which generated columns the target computes.

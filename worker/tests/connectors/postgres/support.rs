@@ -81,6 +81,7 @@ pub fn txn(job: &JobUid, partition: u32, epoch: u32) -> TxnId {
 pub fn column(name: &str, native: &str, canonical: CanonicalType) -> Column {
     Column {
         always_has_fraction: false,
+        is_implicit: false,
         name: name.to_owned(),
         native_type: native.to_owned(),
         canonical,

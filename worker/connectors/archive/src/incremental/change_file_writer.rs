@@ -347,6 +347,7 @@ mod tests {
     fn column(name: &str) -> Column {
         Column {
             always_has_fraction: false,
+            is_implicit: false,
             name: name.to_owned(),
             native_type: "text".to_owned(),
             canonical: CanonicalType::Text { max_chars: None },

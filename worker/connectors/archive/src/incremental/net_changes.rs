@@ -579,6 +579,7 @@ mod tests {
     fn table(key: &[&str]) -> TableSchema {
         let column = |name: &str| Column {
             always_has_fraction: false,
+            is_implicit: false,
             name: name.to_owned(),
             native_type: "text".to_owned(),
             canonical: CanonicalType::Text { max_chars: None },

@@ -39,7 +39,7 @@ pub(crate) async fn adapt_tables(
     };
     let spec = &spec.with_inherited_rules(engine, tables);
     let rules = spec.rules_by_table();
-    let hidden = |column: &Column| engine.dialect().is_hidden(column);
+    let hidden = |column: &Column| column.is_implicit;
     let mut renumbered = Vec::new();
     for table in tables {
         let name = table.full_name();

@@ -97,6 +97,7 @@ fn parse_column(row: &TextRow, mariadb: bool) -> Column {
     let default = cell(5).and_then(|text| parse_default(&text, &extra, mariadb, &raw));
     Column {
         always_has_fraction: false,
+        is_implicit: false,
         name: cell(1).unwrap_or_default(),
         native_type: raw.column_type.clone(),
         canonical: type_mapping::canonical_type(&raw).unwrap_or(CanonicalType::Any),

@@ -329,6 +329,7 @@ mod tests {
     fn test_table(columns: &[(&str, bool)]) -> TableSchema {
         let column = |(name, auto): &(&str, bool)| Column {
             always_has_fraction: false,
+            is_implicit: false,
             name: (*name).into(),
             native_type: "int".into(),
             canonical: CanonicalType::Any,

@@ -241,6 +241,7 @@ mod tests {
     fn column(native: &str, canonical: CanonicalType, charset: Option<&str>) -> Column {
         Column {
             always_has_fraction: false,
+            is_implicit: false,
             name: "c".to_owned(),
             native_type: native.to_owned(),
             canonical,

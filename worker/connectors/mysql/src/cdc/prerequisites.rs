@@ -12,12 +12,13 @@ use connector_base::{Error, NotVisible, Probed, Result, Role};
 
 use super::binlog::server_status;
 use super::start_position_and_lag::probe_binlog_access;
+use crate::connection::amazon_rds::Hosting;
 use crate::connection::quote::{database_of, quote_ident, quote_relative};
+use crate::connection::replica_status;
 use crate::connection::server_variables::{
     cache_global_variables, current_account, global_variable,
 };
 use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
-use crate::connection::{amazon_rds, replica_status};
 use crate::error::MysqlError;
 use crate::read::keyless_table_snapshot;
 
@@ -52,11 +53,6 @@ pub(crate) async fn check_cdc_prerequisites(
     }
     if found.is_none() {
         found = check_cdc_tables(&mut session, host, tables, spec).await?;
-    }
-    if let Some(failure) = &mut found
-        && amazon_rds::is_rds(&mut session).await
-    {
-        amazon_rds::adapt_remedies(&mut failure.fixes);
     }
     Ok(found.map_or(CdcAvailability::Usable, CdcAvailability::Unusable))
 }
@@ -116,10 +112,10 @@ async fn check_binlog_settings(session: &mut MysqlSession) -> Result<Option<Fail
             .is_some_and(|found| !found.eq_ignore_ascii_case(value))
         {
             let what = format!("{what}: {name} is {}", found.unwrap_or_default());
-            let fix = format!(
-                "SET GLOBAL {name} = '{value}' -- existing sessions keep the old value until \
-             they reconnect"
-            );
+            let set = Hosting::detect(session)
+                .await
+                .set_global(name, format!("'{value}'"));
+            let fix = format!("{set} -- existing sessions keep the old value until they reconnect");
             blockers.add(what, Some(fix));
         }
     }

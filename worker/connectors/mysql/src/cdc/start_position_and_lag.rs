@@ -9,6 +9,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use crate::connection::amazon_rds::Hosting;
 use common::base::error_code::{Code, Failure};
 use common::base::id::JobUid;
 use common::base::limits;
@@ -171,7 +172,7 @@ fn open_transaction_error(open: &BlockingTransaction, count: usize) -> Error {
     let (what, fix) = match open {
         BlockingTransaction::Active(number, thread) => (
             format!("transaction {number} of session {thread}"),
-            open_transactions::kill_remedy(thread),
+            Hosting::SelfManaged.kill(thread),
         ),
         BlockingTransaction::Prepared(xid) => (
             format!("prepared XA transaction {xid}"),

@@ -83,11 +83,6 @@ pub(crate) async fn wait_until_ended(
     Ok(left.is_empty())
 }
 
-/// Returns the remedy that ends a session with an open transaction.
-pub(crate) fn kill_remedy(session_id: impl std::fmt::Display) -> String {
-    format!("KILL {session_id} -- only if its transaction may be rolled back")
-}
-
 /// Returns the server's cached list of open transactions, which may be arbitrarily stale.
 pub(crate) async fn list_cached(session: &mut MysqlSession) -> Result<Vec<InnodbTransaction>> {
     let sql = "SELECT trx_id, trx_mysql_thread_id, trx_rows_modified, trx_started FROM \

@@ -17,8 +17,8 @@ use tokio::time::sleep;
 use super::active_writers::list_transactions;
 use super::blocked_tables::{BlockedTables, tables_to_block};
 use super::{events, is_blocked, read_only_mode};
+use crate::connection::amazon_rds::Hosting;
 use crate::connection::galera;
-use crate::connection::open_transactions::kill_remedy;
 use crate::connection::privileges::Grants;
 use crate::connection::quote::{database_of, quote_ident};
 use crate::connection::replica_status::is_replica;
@@ -178,7 +178,8 @@ impl<'a> MysqlCutoverChecker<'a> {
             && lacks_super_for_triggers(&mut self.session, database).await?
         {
             lacking.push("SUPER (not needed with log_bin_trust_function_creators = 1)".to_owned());
-            fixes.push(TRUST_FUNCTION_CREATORS.to_owned());
+            let hosting = Hosting::detect(&mut self.session).await;
+            fixes.push(hosting.set_global("log_bin_trust_function_creators", 1));
         }
         if lacking.is_empty() {
             return Ok(self.passed(
@@ -213,9 +214,10 @@ impl<'a> MysqlCutoverChecker<'a> {
                 format!("no blocking transaction has been open for more than {LONG_SECONDS} s");
             return Ok(self.passed(name, found));
         }
+        let hosting = Hosting::detect(&mut self.session).await;
         let (fixes, sessions): (Vec<String>, Vec<String>) = writers
             .into_iter()
-            .map(|writer| (kill_remedy(&writer.session_id), writer.description))
+            .map(|writer| (hosting.kill(&writer.session_id), writer.description))
             .unzip();
         let check = self
             .failed(name, Code::OpenTransaction, format_name_list(&sessions))
@@ -262,9 +264,10 @@ impl<'a> MysqlCutoverChecker<'a> {
         if value == "1" {
             return Ok(self.passed(name, found));
         }
+        let hosting = Hosting::detect(&mut self.session).await;
         Ok(Check::warning(name, self.work.end, Code::CheckFound, found)
             .means("a host crash could undo the write block and allow writes again")
-            .fix(format!("SET GLOBAL {setting} = 1")))
+            .fix(hosting.set_global(setting, 1)))
     }
 
     /// Fails if the server receives changes through replication or Galera, because those changes
@@ -319,7 +322,7 @@ impl<'a> MysqlCutoverChecker<'a> {
             .map(|table| (database_of(&self.host.database, table), table.name.as_str()))
             .collect();
         let Some((acting, fixes)) =
-            target_triggers::describe_triggers(&mut self.session, &names).await?
+            target_triggers::describe_triggers(&mut self.session, &names, self.work.end).await?
         else {
             return Ok(self.passed(
                 name,

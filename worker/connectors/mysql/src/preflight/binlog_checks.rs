@@ -9,7 +9,7 @@ use connector_base::{Probed, Result};
 use super::check_context::MysqlCheckContext;
 use crate::cdc::binlog::retention::{RetentionSetting, read_retention};
 use crate::cdc::prerequisites;
-use crate::connection::amazon_rds;
+use crate::connection::amazon_rds::Hosting;
 use crate::connection::replica_status::is_replica;
 use crate::connection::server_variables::{current_account, global_variable};
 use crate::read::keyless_table_snapshot::check_shared_tables;
@@ -104,7 +104,7 @@ async fn check_binlog_variable(
     let why =
         format!("the binlog contains {contents} (a new setting applies only to new sessions)");
     let check = ctx.cdc_unavailable(name, message, &why);
-    Ok(check.fix(format!("SET GLOBAL {variable} = '{required}'")))
+    Ok(check.fix(ctx.hosting.set_global(variable, format!("'{required}'"))))
 }
 
 async fn check_binlog_privileges(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
@@ -210,7 +210,7 @@ async fn check_replica_logging(ctx: &mut MysqlCheckContext<'_>) -> Result<Check>
 async fn check_retention(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
     let name = "log-retention";
     let rule = read_retention(&mut ctx.session).await?;
-    if rule.by != RetentionSetting::Service && amazon_rds::is_rds(&mut ctx.session).await {
+    if rule.by != RetentionSetting::Service && ctx.hosting == Hosting::AmazonRds {
         let grantee = current_account(&mut ctx.session).await?;
         let found = "the user cannot read the binlog retention setting of Amazon RDS";
         return Ok(ctx

@@ -9,6 +9,7 @@ use connector_base::shared::preflight::check_result_builders::check_not_run;
 use connector_base::{CheckRequest, Probed, Result, Role};
 
 use crate::cdc::binlog::server_status::SqlResult;
+use crate::connection::amazon_rds::Hosting;
 use crate::connection::privileges::classify_probe;
 use crate::connection::server_variables::{cache_global_variables, global_variable};
 use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
@@ -24,6 +25,7 @@ pub(crate) struct MysqlCheckContext<'a> {
     pub request: &'a CheckRequest,
     pub side: CheckScope,
     pub session: MysqlSession,
+    pub hosting: Hosting,
 }
 
 pub(crate) async fn open_check_session(host: &MysqlHost, role: Role) -> Result<MysqlSession> {

@@ -7,7 +7,6 @@ use connector_base::shared::preflight::check_result_builders::{format_name_list,
 use connector_base::{Probed, Result};
 
 use super::check_context::{MysqlCheckContext, column_text};
-use crate::connection::open_transactions::kill_remedy;
 use crate::connection::quote::quote_ident;
 
 /// The oldest MariaDB version that Sterna is tested with, as (major, minor).
@@ -125,7 +124,7 @@ async fn check_connections(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
             "workers need a few connections per active partition, and wait and retry when \
              none are free",
         )
-        .fix(format!("SET GLOBAL max_connections = {more}")))
+        .fix(ctx.hosting.set_global("max_connections", more)))
 }
 
 fn check_max_allowed_packet(ctx: &MysqlCheckContext<'_>) -> Check {
@@ -148,7 +147,7 @@ fn check_max_allowed_packet(ctx: &MysqlCheckContext<'_>) -> Check {
     }
     ctx.warning(name, Code::CheckFound, found)
         .means("a row larger than max_allowed_packet cannot be copied and would stop the job")
-        .fix(format!("SET GLOBAL max_allowed_packet = {PACKET_MAX}"))
+        .fix(ctx.hosting.set_global("max_allowed_packet", PACKET_MAX))
 }
 
 async fn check_prepared_transactions(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
@@ -241,7 +240,7 @@ async fn check_long_transactions(ctx: &mut MysqlCheckContext<'_>) -> Result<Chec
             column_text(row, 1)
         )
     });
-    let fixes = rows.iter().map(|row| kill_remedy(column_text(row, 0)));
+    let fixes = rows.iter().map(|row| ctx.hosting.kill(column_text(row, 0)));
     let check = ctx
         .warning(
             name,

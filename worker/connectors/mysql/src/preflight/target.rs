@@ -76,7 +76,7 @@ async fn check_enforced_engine(ctx: &mut MysqlCheckContext<'_>) -> Result<Option
         let found = format!("enforce_storage_engine is {engine}");
         ctx.failed("storage-engines", Code::CheckFound, found)
             .means("the job needs InnoDB tables, which the server refuses to create")
-            .fix("SET GLOBAL enforce_storage_engine = NULL")
+            .fix(ctx.hosting.set_global("enforce_storage_engine", "NULL"))
     }))
 }
 
@@ -167,7 +167,7 @@ async fn check_primary_keys(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
         return Ok(ctx
             .warning(name, Code::CheckFound, found)
             .means("their definitions differ from the source's, and reverse replication omits schema changes")
-            .fix("SET GLOBAL sql_generate_invisible_primary_key = 0"));
+            .fix(ctx.hosting.set_global("sql_generate_invisible_primary_key", 0)));
     }
     if names.is_empty() || !stays_on(ctx, "sql_require_primary_key").await? {
         return Ok(ctx.passed(name, "no table is rejected for lacking a primary key"));
@@ -217,9 +217,10 @@ async fn check_read_only(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
     if set.is_empty() {
         return Ok(ctx.passed(name, "the server accepts writes"));
     }
+    let hosting = ctx.hosting;
     let fixes = set.iter().map(|variable| match variable.as_str() {
         "innodb_read_only" => "-- start the server without --innodb-read-only".to_owned(),
-        variable => format!("SET GLOBAL {variable} = 0"),
+        variable => hosting.set_global(variable, 0),
     });
     let verb = if set.len() == 1 { "is" } else { "are" };
     let found = format!("{} {verb} on", set.join(" and "));
@@ -380,7 +381,7 @@ async fn check_local_infile(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
             "rows are loaded with INSERT at about half the speed, unless MariaDB's bulk \
              insert protocol can be used",
         )
-        .fix("SET GLOBAL local_infile = 1"))
+        .fix(ctx.hosting.set_global("local_infile", 1)))
 }
 
 async fn check_replication_role(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
@@ -438,9 +439,7 @@ async fn check_other_writers(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
             column_text(row, 1)
         )
     });
-    let fixes = rows
-        .iter()
-        .map(|row| format!("KILL {}", column_text(row, 0)));
+    let fixes = rows.iter().map(|row| ctx.hosting.kill(column_text(row, 0)));
     let check = ctx
         .warning(
             name,
@@ -478,7 +477,7 @@ async fn check_durability(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
         ));
     }
     let messages = off.iter().map(|(name, value)| format!("{name} is {value}"));
-    let fixes = off.iter().map(|(name, _)| format!("SET GLOBAL {name} = 1"));
+    let fixes = off.iter().map(|(name, _)| ctx.hosting.set_global(name, 1));
     let check = ctx
         .warning(
             name,

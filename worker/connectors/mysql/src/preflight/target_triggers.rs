@@ -5,12 +5,10 @@ use std::collections::BTreeSet;
 
 use common::base::error_code::Code;
 use common::plan::TablePlan;
-use common::plan::preflight_result::Check;
+use common::plan::preflight_result::{Check, CheckScope};
 use connector_base::api::write_block::BLOCK_TRIGGER_PREFIX;
 use connector_base::shared::connection::query_batch::QueryBatch;
-use connector_base::shared::preflight::check_result_builders::{
-    format_name_list, label_target_fix, with_fixes,
-};
+use connector_base::shared::preflight::check_result_builders::{format_name_list, with_fixes};
 use connector_base::{Error, Result};
 
 use super::check_context::{MysqlCheckContext, column_text};
@@ -39,7 +37,7 @@ pub(super) async fn check_triggers(ctx: &mut MysqlCheckContext<'_>) -> Result<Ch
         (database, table.name.as_str())
     });
     let names: Vec<DatabaseAndTable<'_>> = names.collect();
-    let Some(firing) = possible_triggers(&mut ctx.session, &names).await? else {
+    let Some(firing) = possible_triggers(&mut ctx.session, &names, ctx.side).await? else {
         return Ok(ctx.passed(name, "no trigger fires on the job's writes"));
     };
     let found = format!(
@@ -68,13 +66,15 @@ pub(crate) async fn reject_triggers(
         let database = plan.target.schema.as_deref().unwrap_or(&host.database);
         (database, plan.target.name.as_str())
     });
-    let Some(acting) = visible_triggers(session, &names.collect::<Vec<_>>()).await? else {
+    let Some(acting) =
+        visible_triggers(session, &names.collect::<Vec<_>>(), CheckScope::Target).await?
+    else {
         return Ok(());
     };
     let named = format_name_list(&acting.triggers);
     let what = format!("{named} would fire on the job's writes to the target");
     let mut error = Error::permanent(Code::CheckFound, what);
-    error.failure.fixes = acting.fixes.into_iter().map(label_target_fix).collect();
+    error.failure.fixes = acting.fixes;
     Err(error)
 }
 
@@ -83,8 +83,9 @@ pub(crate) async fn reject_triggers(
 pub(crate) async fn describe_triggers(
     session: &mut MysqlSession,
     tables: &[DatabaseAndTable<'_>],
+    side: CheckScope,
 ) -> Result<Option<(Vec<String>, Vec<String>)>> {
-    let acting = possible_triggers(session, tables).await?;
+    let acting = possible_triggers(session, tables, side).await?;
     Ok(acting.map(|acting| (acting.triggers, acting.fixes)))
 }
 
@@ -93,8 +94,9 @@ pub(crate) async fn describe_triggers(
 async fn possible_triggers(
     session: &mut MysqlSession,
     tables: &[DatabaseAndTable<'_>],
+    side: CheckScope,
 ) -> Result<Option<FiringTriggers>> {
-    match visible_triggers(session, tables).await? {
+    match visible_triggers(session, tables, side).await? {
         None => hidden_triggers(session, tables).await,
         listed => Ok(listed),
     }
@@ -103,6 +105,7 @@ async fn possible_triggers(
 async fn visible_triggers(
     session: &mut MysqlSession,
     tables: &[DatabaseAndTable<'_>],
+    side: CheckScope,
 ) -> Result<Option<FiringTriggers>> {
     let databases: BTreeSet<&str> = tables.iter().map(|(database, _)| *database).collect();
     if databases.is_empty() {
@@ -137,9 +140,10 @@ async fn visible_triggers(
         triggers.push(format!("trigger {trigger} on {table}"));
         dumped.insert(common::base::shell_quoting::shell_word(database));
         fixes.push(format!(
-            "DROP TRIGGER {}.{}",
+            "DROP TRIGGER {}.{} -- on the {}",
             quote_ident(database),
-            quote_ident(trigger)
+            quote_ident(trigger),
+            side.word()
         ));
     }
     let keep = dumped.iter().map(|database| {

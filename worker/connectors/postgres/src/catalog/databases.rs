@@ -14,6 +14,7 @@ use connector_base::{Error, Inspection, Result, Role};
 use super::inspection;
 use super::roles_and_grants::read_server_roles;
 use super::table_queries::USER_SCHEMAS;
+use crate::connection::managed_services::{Activation, Hosting};
 use crate::connection::quote::{ident, quote_literal};
 use crate::connection::session::{PgEndpoint, PgPurpose};
 use crate::connection::version::Feature;
@@ -87,7 +88,7 @@ impl DatabaseServer for PgEndpoint {
                    (SELECT count(*) FROM pg_catalog.pg_replication_slots)), ('max_wal_senders', \
                    (SELECT count(*) FROM pg_catalog.pg_stat_replication))) v(name, used)";
         let mut session = self.open(Role::Source, PgPurpose::Read).await?;
-        let mut shortages = Vec::new();
+        let (hosting, mut shortages) = (Hosting::detect(&mut session).await, Vec::new());
         for row in session.rows(sql).await? {
             let (name, max, used) = (
                 text_column(&row, 0),
@@ -98,7 +99,7 @@ impl DatabaseServer for PgEndpoint {
                 let enough = used + count + SPARE_STREAMS;
                 shortages.push((
                     format!("{name} is {max}, with {used} in use; the group needs {count}"),
-                    format!("ALTER SYSTEM SET {name} = {enough}; -- then restart the server"),
+                    hosting.set_parameter(&name, enough, Activation::Restart),
                 ));
             }
         }

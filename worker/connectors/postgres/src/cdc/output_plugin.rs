@@ -5,6 +5,7 @@
 
 use connector_base::{Error, Result};
 
+use crate::connection::managed_services::{Activation, Hosting};
 use crate::connection::quote::quote_literal;
 use crate::connection::session::PgSession;
 use crate::error::{INSUFFICIENT_PRIVILEGE, PgError};
@@ -23,9 +24,10 @@ pub(crate) async fn find_restriction(session: &mut PgSession) -> Result<Option<(
         return Ok(None);
     }
     let list = Vec::from_iter(allowed.into_iter().chain([PLUGIN]).map(quote_literal)).join(", ");
+    let hosting = Hosting::detect(session).await;
     Ok(Some((
         format!("output_plugin_libraries is '{setting}', but CDC requires {PLUGIN}"),
-        format!("ALTER SYSTEM SET output_plugin_libraries = {list}; -- then reload the server"),
+        hosting.set_parameter("output_plugin_libraries", list, Activation::Reload),
     )))
 }
 

@@ -14,10 +14,11 @@ use serde::Deserialize;
 use super::external_publication::{ExternalPublication, RequiredTables};
 use super::{output_plugin, standby};
 use crate::catalog::table_queries::{partition_tree_sql, query_as};
+use crate::connection::managed_services::{Activation, Hosting};
 use crate::connection::quote::{ident, quote_literal};
+use crate::connection::replication;
 use crate::connection::session::{PgEndpoint, PgSession};
 use crate::connection::version::Feature;
-use crate::connection::{managed_services, replication};
 
 /// Number of tables per catalog query.
 const TABLES_PER_QUERY: usize = 500;
@@ -151,9 +152,6 @@ pub(crate) async fn unmet_prerequisites(
     if lacks_ownership && options.suggests_publication {
         failure.what.push_str(&format!(" ({PUBLICATION_HINT})"));
     }
-    if let Some(role) = managed_services::detect_service_role(session).await {
-        managed_services::adapt_remedies(&mut failure.fixes, &role);
-    }
     if may_set && options.publication.is_none() {
         let fix = "or use --set-replica-identity, which sets REPLICA IDENTITY FULL while the job \
              runs and restores the previous setting afterwards";
@@ -219,21 +217,21 @@ async fn check_server(
     let Some(server) = server.into_iter().next() else {
         return Ok(());
     };
-    let user = ident(&server.user);
+    let (user, hosting) = (ident(&server.user), Hosting::detect(session).await);
     if server.wal_level != "logical" {
-        let fix = "ALTER SYSTEM SET wal_level = logical; -- then restart the server";
+        let fix = hosting.enable_logical_decoding();
         let what = format!(
             "wal_level is {}, but CDC requires logical",
             server.wal_level
         );
-        found.add(what, Some(fix.to_owned()));
+        found.add(what, Some(fix));
     }
     if let Some((what, fix)) = output_plugin::find_restriction(session).await? {
         found.add(what, Some(fix));
     }
     if !server.may_replicate {
         let what = format!("role {} lacks the REPLICATION attribute", server.user);
-        found.add(what, Some(format!("ALTER ROLE {user} REPLICATION")));
+        found.add(what, Some(hosting.allow_replication(&user)));
     }
     if !server.may_create && options.publication.is_none() {
         let database = ident(&host.database);
@@ -260,10 +258,7 @@ async fn check_server(
         ),
     ] {
         if used >= max {
-            let fix = format!(
-                "ALTER SYSTEM SET {setting} = {}; -- then restart the server",
-                max + 5
-            );
+            let fix = hosting.set_parameter(setting, max + 5, Activation::Restart);
             let what = format!("all replication {what} are in use ({setting} is {max})");
             found.add(what, Some(fix));
         }

@@ -14,6 +14,7 @@ use connector_base::{Error, Result};
 use tokio::time::{Instant, sleep};
 
 use super::position;
+use crate::connection::managed_services::{Activation, Hosting};
 use crate::connection::quote::quote_literal;
 use crate::connection::session::PgSession;
 use crate::connection::version::Feature;
@@ -52,9 +53,9 @@ pub(crate) async fn check_settings(session: &mut PgSession, found: &mut CdcBlock
     if feedback.as_deref() != Some("on") {
         let what = "hot_standby_feedback is off, so vacuum on the primary would invalidate the \
              replication slot";
-        let fix = "ALTER SYSTEM SET hot_standby_feedback = on; SELECT pg_reload_conf(); -- on the \
-             standby";
-        found.add(what.to_owned(), Some(fix.to_owned()));
+        let hosting = Hosting::detect(session).await;
+        let fix = hosting.set_parameter("hot_standby_feedback", "on", Activation::ReloadStandby);
+        found.add(what.to_owned(), Some(fix));
     }
     Ok(())
 }

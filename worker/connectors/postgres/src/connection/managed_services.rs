@@ -1,81 +1,123 @@
-//! Adapts remedies to managed services (Amazon RDS, Cloud SQL and Azure). These have no superuser,
-//! so parameters are changed in the service's configuration instead of with ALTER SYSTEM.
+//! Detects managed services (Amazon RDS, Cloud SQL and Azure) and words remedies for them. These have
+//! no superuser, so parameters are changed in the service's configuration instead of with ALTER SYSTEM.
+
+use std::fmt::Display;
 
 use super::session::PgSession;
 
-/// For each managed service, the role that identifies it and the parameter that enables logical
-/// decoding.
-const SERVICES: [(&str, &str); 3] = [
-    (RDS_ROLE, "rds.logical_replication = 1"),
-    ("cloudsqlsuperuser", "cloudsql.logical_decoding = on"),
-    ("azure_pg_admin", "wal_level = logical"),
+/// Who administers a server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Hosting {
+    SelfManaged,
+    AmazonRds,
+    CloudSql,
+    Azure,
+}
+
+/// The role that identifies each managed service.
+const SERVICE_ROLES: [(&str, Hosting); 3] = [
+    ("rds_superuser", Hosting::AmazonRds),
+    ("cloudsqlsuperuser", Hosting::CloudSql),
+    ("azure_pg_admin", Hosting::Azure),
 ];
-const RDS_ROLE: &str = "rds_superuser";
 
-/// Returns the role that identifies the server's managed service, or `None` if none is detected.
-pub(crate) async fn detect_service_role(session: &mut PgSession) -> Option<String> {
-    let roles = SERVICES.map(|(role, _)| format!("'{role}'")).join(", ");
-    let sql = format!("SELECT rolname::text FROM pg_catalog.pg_roles WHERE rolname IN ({roles})");
-    session.scalar(&sql).await.ok().flatten()
+/// What puts a changed parameter into effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Activation {
+    Reload,
+    Restart,
+    ReloadStandby,
 }
 
-/// Rewrites remedies that require a superuser into their equivalents on the managed service.
-pub(crate) fn adapt_remedies(fixes: &mut [String], role: &str) {
-    for fix in fixes {
-        *fix = adapt_remedy(fix, role);
+impl Hosting {
+    pub(crate) async fn detect(session: &mut PgSession) -> Hosting {
+        let roles = SERVICE_ROLES
+            .map(|(role, _)| format!("'{role}'"))
+            .join(", ");
+        let sql =
+            format!("SELECT rolname::text FROM pg_catalog.pg_roles WHERE rolname IN ({roles})");
+        let found = session.scalar(&sql).await.ok().flatten();
+        let mut services = SERVICE_ROLES.into_iter();
+        let service = services.find(|(role, _)| found.as_deref() == Some(*role));
+        service.map_or(Hosting::SelfManaged, |(_, hosting)| hosting)
     }
-}
 
-fn adapt_remedy(fix: &str, role: &str) -> String {
-    let logical = SERVICES.iter().find(|(service, _)| *service == role);
-    let prefix = "-- set in the managed service's server parameters:";
-    if let (true, Some((_, logical))) = (fix.starts_with("ALTER SYSTEM SET wal_level"), logical) {
-        return format!("{prefix} {logical}, then restart the server");
+    /// Returns the remedy that changes a server parameter.
+    pub(crate) fn set_parameter(self, name: &str, value: impl Display, then: Activation) -> String {
+        let reload = match then {
+            Activation::ReloadStandby => " SELECT pg_reload_conf();",
+            Activation::Reload | Activation::Restart => "",
+        };
+        let then = match then {
+            Activation::Reload => "then reload the server",
+            Activation::Restart => "then restart the server",
+            Activation::ReloadStandby => "on the standby",
+        };
+        match self {
+            Hosting::SelfManaged => format!("ALTER SYSTEM SET {name} = {value};{reload} -- {then}"),
+            _ => format!(
+                "-- set in the managed service's server parameters: {name} = {value}, {then}"
+            ),
+        }
     }
-    if let Some(setting) = fix.strip_prefix("ALTER SYSTEM SET ") {
-        return format!("{prefix} {}", setting.replace("; --", ","));
+
+    /// Returns the remedies that change a server parameter and put it into effect without a restart.
+    pub(crate) fn set_and_reload(self, name: &str, value: impl Display) -> Vec<String> {
+        match self {
+            Hosting::SelfManaged => vec![
+                format!("ALTER SYSTEM SET {name} = {value}"),
+                "SELECT pg_reload_conf()".to_owned(),
+            ],
+            _ => vec![self.set_parameter(name, value, Activation::Reload)],
+        }
     }
-    // RDS uses the `rds_replication` role instead of the REPLICATION attribute.
-    let attribute = fix
-        .strip_prefix("ALTER ROLE ")
-        .and_then(|fix| fix.strip_suffix(" REPLICATION"));
-    match attribute.filter(|_| role == RDS_ROLE) {
-        Some(user) => format!("GRANT rds_replication TO {user}"),
-        None => fix.to_owned(),
+
+    /// Returns the remedy that enables logical decoding.
+    pub(crate) fn enable_logical_decoding(self) -> String {
+        let (name, value) = match self {
+            Hosting::AmazonRds => ("rds.logical_replication", "1"),
+            Hosting::CloudSql => ("cloudsql.logical_decoding", "on"),
+            Hosting::SelfManaged | Hosting::Azure => ("wal_level", "logical"),
+        };
+        self.set_parameter(name, value, Activation::Restart)
+    }
+
+    /// Returns the remedy that lets the quoted `role` open replication connections.
+    pub(crate) fn allow_replication(self, role: impl Display) -> String {
+        match self {
+            Hosting::AmazonRds => format!("GRANT rds_replication TO {role}"),
+            _ => format!("ALTER ROLE {role} REPLICATION"),
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{RDS_ROLE, adapt_remedy};
+    use super::{Activation, Hosting};
 
     #[test]
-    fn superuser_remedies_are_adapted_to_managed_services() {
-        for (fix, role, expected) in [
+    fn remedies_for_managed_services_need_no_superuser() {
+        for (fix, expected) in [
             (
-                "ALTER SYSTEM SET wal_level = logical; -- then restart the server",
-                RDS_ROLE,
+                Hosting::AmazonRds.enable_logical_decoding(),
                 "-- set in the managed service's server parameters: rds.logical_replication = \
                  1, then restart the server",
             ),
             (
-                "ALTER SYSTEM SET max_wal_senders = 15; -- then restart the server",
-                "azure_pg_admin",
+                Hosting::Azure.set_parameter("max_wal_senders", 15, Activation::Restart),
                 "-- set in the managed service's server parameters: max_wal_senders = 15, \
                  then restart the server",
             ),
             (
-                "ALTER ROLE me REPLICATION",
-                RDS_ROLE,
+                Hosting::AmazonRds.allow_replication("me"),
                 "GRANT rds_replication TO me",
             ),
             (
-                "ALTER ROLE me REPLICATION",
-                "cloudsqlsuperuser",
+                Hosting::CloudSql.allow_replication("me"),
                 "ALTER ROLE me REPLICATION",
             ),
         ] {
-            assert_eq!(adapt_remedy(fix, role), expected);
+            assert_eq!(fix, expected);
         }
     }
 }

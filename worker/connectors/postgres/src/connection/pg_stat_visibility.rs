@@ -6,6 +6,7 @@
 
 use connector_base::{NotVisible, Probed, Result};
 
+use super::managed_services::{Activation, Hosting};
 use super::quote::ident;
 use super::session::{PgEndpoint, PgSession};
 
@@ -28,7 +29,8 @@ pub(crate) async fn probe_session_visibility(
         None => Probed::Known(()),
         Some("true") => Probed::Unknown(missing_stats_privilege(host, subject)),
         Some(_) => {
-            let fix = "ALTER SYSTEM SET track_activities = on; -- then reload the server";
+            let hosting = Hosting::detect(session).await;
+            let fix = hosting.set_parameter("track_activities", "on", Activation::Reload);
             Probed::Unknown(NotVisible::new(subject, fix))
         }
     })

@@ -14,7 +14,6 @@ use common::schema::policies::{restricted_table, revealed_table};
 use common::schema::{Engine, ObjectStage, SchemaObject};
 use common::spec::job::{JobSpec, TargetMode};
 use connector_base::shared::fault_injection;
-use connector_base::shared::preflight::check_result_builders::label_target_fix;
 use connector_base::shared::preflight::object_conflicts::{
     self, KindConflict, reject_kind_conflicts,
 };
@@ -435,7 +434,7 @@ fn target_object_state(
                 object.kind, object.name
             );
             let mut error = Error::permanent(Code::TargetDiffers, what);
-            let drop = label_target_fix(object.undo.join("; "));
+            let drop = format!("{} -- on the target", object.undo.join("; "));
             error.failure.fixes.push(drop);
             Err(error)
         }

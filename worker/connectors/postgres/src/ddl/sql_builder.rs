@@ -447,6 +447,7 @@ mod tests {
     fn column(name: &str, native: &str) -> Column {
         Column {
             always_has_fraction: false,
+            is_implicit: false,
             name: name.into(),
             native_type: native.into(),
             canonical: CanonicalType::Text { max_chars: None },

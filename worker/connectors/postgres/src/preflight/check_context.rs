@@ -13,6 +13,7 @@ use connector_base::shared::preflight::check_result_builders::check_not_run;
 use connector_base::{CheckRequest, Result, Role};
 
 use crate::cdc::prerequisites::{self, LeafRelation};
+use crate::connection::managed_services::Hosting;
 use crate::connection::quote::{qualified, quote_literal};
 use crate::connection::session::{PgEndpoint, PgPurpose, PgSession, TextRow};
 use crate::error::is_unavailable;
@@ -25,6 +26,7 @@ pub(crate) struct PostgresChecker<'a> {
     pub request: &'a CheckRequest,
     pub end: CheckScope,
     pub session: PgSession,
+    pub hosting: Hosting,
     /// The values for [`PostgresChecker::setting`], by lower-case name. Empty until first used.
     pub settings: BTreeMap<String, String>,
     /// The results of [`PostgresChecker::prefetch`] that no check has used yet, by query.

@@ -11,6 +11,7 @@ use super::check_context::PostgresChecker;
 use crate::cdc::failover_slots::{
     ABSENT_STANDBYS_QUERY, ABSENT_STANDBYS_REMEDY, supports_failover_slots,
 };
+use crate::connection::managed_services::Activation;
 
 pub(super) const CHECK_NAME: &str = "failover";
 
@@ -74,22 +75,17 @@ async fn check_standbys(checker: &mut PostgresChecker<'_>) -> Result<Check> {
         (
             standbys.is_true(2),
             "no standby sends feedback through a slot",
-            "ALTER SYSTEM SET hot_standby_feedback = on; SELECT pg_reload_conf(); -- on the standby"
-                .to_owned(),
+            checker.hosting.set_parameter("hot_standby_feedback", "on", Activation::ReloadStandby),
         ),
         (
             standbys.is_true(3),
             "no standby synchronizes replication slots",
-            "ALTER SYSTEM SET sync_replication_slots = on; SELECT pg_reload_conf(); -- on the \
-             standby, whose primary_conninfo must include a dbname"
-                .to_owned(),
+            checker.hosting.set_parameter("sync_replication_slots", "on", Activation::ReloadStandby) + ", whose primary_conninfo must include a dbname",
         ),
         (
             is_ordered || slots.is_empty(),
             "synchronized_standby_slots is empty, so the job can get ahead of the standbys",
-            format!(
-                "ALTER SYSTEM SET synchronized_standby_slots = '{slots}'; SELECT pg_reload_conf();"
-            ),
+            checker.hosting.set_and_reload("synchronized_standby_slots", format!("'{slots}'")).join("; "),
         ),
     ];
     let unmet = requirements.into_iter().filter(|(is_met, ..)| !is_met);

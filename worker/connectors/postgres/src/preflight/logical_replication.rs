@@ -14,6 +14,7 @@ use crate::cdc::failover_slots::IS_SYNCHRONIZED_COPY;
 use crate::cdc::prerequisites::{self, CaptureOptions};
 use crate::cdc::slot_and_publication::has_running_job_sql;
 use crate::cdc::{ddl_log, output_plugin, standby};
+use crate::connection::managed_services::Activation;
 use crate::connection::quote::{ident, quote_literal};
 use crate::connection::replication;
 use crate::connection::version::Feature;
@@ -113,7 +114,7 @@ async fn check_wal_level(checker: &mut PostgresChecker<'_>) -> Result<Check> {
                 found,
                 "row changes can be decoded only with wal_level = logical",
             )
-            .fix("ALTER SYSTEM SET wal_level = logical; -- then restart the server"),
+            .fix(checker.hosting.enable_logical_decoding()),
     })
 }
 
@@ -132,9 +133,11 @@ async fn check_slots(checker: &mut PostgresChecker<'_>) -> Result<Check> {
                 "{setting} is {max}, with {used} in use; the job needs one more"
             ));
             let more = max + 5;
-            fixes.push(format!(
-                "ALTER SYSTEM SET {setting} = {more}; -- then restart the server"
-            ));
+            fixes.push(
+                checker
+                    .hosting
+                    .set_parameter(setting, more, Activation::Restart),
+            );
         }
     }
     if found.is_empty() {
@@ -204,6 +207,7 @@ async fn check_retention(checker: &mut PostgresChecker<'_>) -> Result<Check> {
         .iter()
         .map(|table| table.bytes_estimate)
         .sum();
+    let hosting = checker.hosting;
     let needed_mb = WAL_KEEP_MIN_MB.max(i64::try_from(bytes >> 22).unwrap_or(WAL_KEEP_MIN_MB));
     if (0..needed_mb).contains(&keep_mb) {
         found.push(format!("max_slot_wal_keep_size is {keep_mb} MB"));
@@ -211,10 +215,8 @@ async fn check_retention(checker: &mut PostgresChecker<'_>) -> Result<Check> {
             "if the source writes more WAL than this limit during the copy, the server \
              removes WAL that the job still needs, and the job needs a resync",
         );
-        fixes.push(format!(
-            "ALTER SYSTEM SET max_slot_wal_keep_size = '{needed_mb}MB'"
-        ));
-        fixes.push("SELECT pg_reload_conf()".to_owned());
+        let size = format!("'{needed_mb}MB'");
+        fixes.extend(hosting.set_and_reload("max_slot_wal_keep_size", size));
     }
     // New in PostgreSQL 18. The job's slot is inactive until the copy finishes.
     let timeout = checker.setting("idle_replication_slot_timeout").await?;
@@ -224,8 +226,7 @@ async fn check_retention(checker: &mut PostgresChecker<'_>) -> Result<Check> {
             "if the copy or a pause lasts longer than this timeout, the job loses its \
              replication slot and needs a resync",
         );
-        fixes.push("ALTER SYSTEM SET idle_replication_slot_timeout = 0".to_owned());
-        fixes.push("SELECT pg_reload_conf()".to_owned());
+        fixes.extend(hosting.set_and_reload("idle_replication_slot_timeout", 0));
     }
     if found.is_empty() {
         let found = match keep_mb {
@@ -270,7 +271,7 @@ async fn check_privileges(checker: &mut PostgresChecker<'_>) -> Result<Check> {
     let mut fixes = Vec::new();
     if !line.is_true(0) {
         found.push(format!("role {user} lacks the REPLICATION attribute"));
-        fixes.push(format!("ALTER ROLE {user} REPLICATION"));
+        fixes.push(checker.hosting.allow_replication(&user));
     }
     let options = CaptureOptions::from_spec(&checker.request.spec);
     if let Some(publication) = options.publication {

@@ -27,7 +27,7 @@ use connector_base::shared::preflight::check_result_builders::check_not_run;
 use connector_base::{CheckRequest, Role};
 
 use self::check_context::{PostgresChecker, open_check_session};
-use crate::connection::managed_services;
+use crate::connection::managed_services::Hosting;
 use crate::connection::session::PgEndpoint;
 
 /// Runs all preflight checks for the server's role in the job. Implements `Connector::check`.
@@ -36,7 +36,7 @@ pub(crate) async fn run_preflight(host: &PgEndpoint, request: &CheckRequest) -> 
         Role::Source => CheckScope::Source,
         Role::Target => CheckScope::Target,
     };
-    let session = match open_check_session(host, request.role).await {
+    let mut session = match open_check_session(host, request.role).await {
         Ok(session) => session,
         // The caller has already reported the connection failure in the `reachable` check.
         Err(error) => return vec![check_not_run("version", scope, error)],
@@ -45,6 +45,7 @@ pub(crate) async fn run_preflight(host: &PgEndpoint, request: &CheckRequest) -> 
         host,
         request,
         end: scope,
+        hosting: Hosting::detect(&mut session).await,
         session,
         settings: BTreeMap::new(),
         prefetched: BTreeMap::new(),
@@ -60,14 +61,6 @@ pub(crate) async fn run_preflight(host: &PgEndpoint, request: &CheckRequest) -> 
             checks.push(checker.finish_advisory_check("left-behind", result).await);
         }
         Role::Target => checks.extend(target::run_target_checks(&mut checker).await),
-    }
-    let has_fixes = checks.iter().any(|check| !check.fixes.is_empty());
-    if has_fixes
-        && let Some(role) = managed_services::detect_service_role(&mut checker.session).await
-    {
-        for check in &mut checks {
-            managed_services::adapt_remedies(&mut check.fixes, &role);
-        }
     }
     checks
 }

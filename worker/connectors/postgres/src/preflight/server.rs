@@ -8,6 +8,7 @@ use connector_base::shared::preflight::check_result_builders::{format_name_list,
 use connector_base::{NotVisible, Probed, Result};
 
 use super::check_context::{PostgresChecker, SETTINGS_QUERY};
+use crate::connection::managed_services::Activation;
 use crate::connection::pg_stat_visibility;
 use crate::connection::quote::ident;
 use crate::connection::version::Feature;
@@ -91,7 +92,9 @@ async fn check_damaged_pages(checker: &mut PostgresChecker<'_>) -> Result<Option
     let enabled = checker.query_rows(DAMAGED_PAGES_QUERY).await?.concat();
     Ok(enabled.first().map(|setting| {
         let subject = format!("whether pages are damaged, because {setting} is on");
-        let fix = format!("ALTER SYSTEM SET {setting} = off; -- then reload the server");
+        let fix = checker
+            .hosting
+            .set_parameter(setting, "off", Activation::Reload);
         let impact = "rows of a damaged page would be missing or wrong without an error";
         NotVisible::new(subject, fix).warning("damaged-pages", checker.end, impact)
     }))
@@ -412,7 +415,9 @@ async fn check_connections(checker: &mut PostgresChecker<'_>) -> Result<Check> {
         (
             0,
             "max_connections",
-            format!("ALTER SYSTEM SET max_connections = {max}; -- then restart the server"),
+            checker
+                .hosting
+                .set_parameter("max_connections", max, Activation::Restart),
         ),
         (
             1,

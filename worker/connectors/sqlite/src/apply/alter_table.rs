@@ -11,7 +11,6 @@ use connector_base::shared::pending_changes::{
     PendingColumns, PendingTables, ordered_renames, pending_indexes,
 };
 
-use crate::catalog::rowid::is_hidden_rowid;
 use crate::connection::session::{SqliteSession, args, cell, quote};
 use crate::ddl::column_and_key_clauses::column_clause;
 
@@ -110,7 +109,7 @@ async fn table_statements(
         actions.push(format!("RENAME COLUMN {} TO {}", quote(&from), quote(&to)));
     }
     for column in &table.after.target.columns {
-        if pending.added.contains(&column.name.as_str()) && !is_hidden_rowid(column) {
+        if pending.added.contains(&column.name.as_str()) && !column.is_implicit {
             require_default_backfill(table, column)?;
             actions.push(format!("ADD COLUMN {}", column_clause(column, false)));
         }

@@ -7,7 +7,6 @@
 //!   becomes a unique index.
 
 use common::cdc::FollowMode;
-use common::engine::HIDDEN_ROWID;
 use common::schema::{CanonicalType, Column, Engine, Index, IndexColumn, TableSchema};
 use common::spec::job::{JobSpec, TargetMode};
 use connector_base::Result;
@@ -140,23 +139,14 @@ fn has_implicit_rowid(table: &TableSchema) -> bool {
 }
 
 fn rowid_column(name: String) -> Column {
+    let canonical = CanonicalType::Int {
+        bits: 64,
+        unsigned: false,
+    };
     Column {
-        always_has_fraction: false,
-        name,
-        native_type: "INTEGER".to_owned(),
-        canonical: CanonicalType::Int {
-            bits: 64,
-            unsigned: false,
-        },
         nullable: false,
-        default: None,
-        auto_increment: false,
-        charset: None,
-        collation: None,
-        updates_itself: false,
-        stored_as: None,
-        generated: None,
-        comment: HIDDEN_ROWID.to_owned(),
+        is_implicit: true,
+        ..Column::new(&name, "INTEGER", canonical)
     }
 }
 

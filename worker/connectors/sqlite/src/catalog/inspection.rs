@@ -145,6 +145,7 @@ async fn read_columns(
         };
         columns.push(Column {
             always_has_fraction: false,
+            is_implicit: false,
             canonical: canonical_type(&declared),
             native_type: declared,
             nullable: !not_null,

@@ -1,6 +1,6 @@
 //! Determines how to refer to a table's rowid and whether it is a stable row identifier.
 
-use common::schema::{Column, Engine, TableSchema};
+use common::schema::{Engine, TableSchema};
 
 /// Returns the first of `rowid`, `_rowid_` and `oid` that no column shadows. Returns `None` if all
 /// are shadowed or the table is `WITHOUT ROWID`.
@@ -10,7 +10,7 @@ pub(crate) fn rowid_name(table: &TableSchema) -> Option<String> {
     }
     let taken = |name: &str| {
         let mut columns = table.columns.iter();
-        columns.any(|column| !is_hidden_rowid(column) && column.name.eq_ignore_ascii_case(name))
+        columns.any(|column| !column.is_implicit && column.name.eq_ignore_ascii_case(name))
     };
     let names = ["rowid", "_rowid_", "oid"];
     let free = names.into_iter().find(|name| !taken(name));
@@ -22,12 +22,7 @@ pub(crate) fn rowid_name(table: &TableSchema) -> Option<String> {
 pub(crate) fn stable_rowid_name(table: &TableSchema) -> Option<String> {
     let is_rowid = |name: &String| {
         Engine::Sqlite.dialect().is_row_number(table, name)
-            || table.column(name).is_some_and(is_hidden_rowid)
+            || table.column(name).is_some_and(|column| column.is_implicit)
     };
     rowid_name(table).filter(|_| table.primary_key.iter().all(is_rowid))
-}
-
-/// Returns whether `column` represents the implicit rowid rather than a declared column.
-pub(crate) fn is_hidden_rowid(column: &Column) -> bool {
-    Engine::Sqlite.dialect().is_hidden(column)
 }

@@ -12,7 +12,6 @@ use super::capture_triggers::{
     CHANGES_TABLE, CaptureKey, SENTINEL_ROWID_BASE, TableCapture, VACUUM_SENTINEL, trigger_prefix,
 };
 use super::{drop_triggers, read_schema_version, validate_triggers};
-use crate::catalog::rowid::is_hidden_rowid;
 use crate::connection::session::{SqliteSession, args, cell};
 
 /// A schema change detected on one captured table, with its effect on replication.
@@ -43,7 +42,7 @@ pub(crate) async fn detect_drift(
     for (no, capture) in captured_tables(captures) {
         let actual = read_columns(session, &capture.table.name).await?;
         let planned: Vec<(String, String)> = { capture.table.columns.iter() }
-            .filter(|column| !is_hidden_rowid(column))
+            .filter(|column| !column.is_implicit)
             .map(|column| (column.name.clone(), column.native_type.clone()))
             .collect();
         let (effect, statement, why) = if actual.is_empty() {
@@ -169,7 +168,7 @@ async fn was_vacuumed(session: &mut SqliteSession, uid: &str) -> Result<bool> {
 /// Returns whether the table's implicit rowids are copied to the target and `VACUUM` can renumber
 /// them.
 async fn has_unstable_rowids(session: &mut SqliteSession, watch: &TableCapture) -> Result<bool> {
-    if !watch.table.columns.iter().any(is_hidden_rowid) {
+    if !watch.table.columns.iter().any(|column| column.is_implicit) {
         return Ok(false);
     }
     let sql = "SELECT count(*) FROM pragma_index_list(?)";
@@ -185,7 +184,7 @@ pub(crate) async fn check_columns_exist(
         let existing = read_columns(session, &capture.table.name).await?;
         let missing = capture.table.copied_columns().find(|column| {
             let same = |(name, _): &(String, String)| name.eq_ignore_ascii_case(&column.name);
-            !is_hidden_rowid(column) && !existing.iter().any(same)
+            !column.is_implicit && !existing.iter().any(same)
         });
         if let Some(column) = missing {
             let what = format!(

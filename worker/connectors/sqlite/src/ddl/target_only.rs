@@ -31,10 +31,7 @@ pub(crate) fn find_indexes(
     else {
         return Ok(Vec::new());
     };
-    let declared = live
-        .columns
-        .iter()
-        .filter(|it| !Engine::Sqlite.dialect().is_hidden(it));
+    let declared = live.columns.iter().filter(|column| !column.is_implicit);
     table.ensure_columns_planned(declared.map(|it| it.name.clone()).collect())?;
     if let Some(item) = unplanned_constraint(live, table) {
         return Err(table.refusal(&item, "drop the table"));

@@ -101,7 +101,7 @@ impl<'a> Planner<'a> {
                 }) else {
                     continue;
                 };
-                schema_drift::omit_unplanned_row_number(ctx, before, &mut now);
+                schema_drift::omit_unplanned_row_number(before, &mut now);
                 let unchanged = origins_by_name(&before.source, &before.source);
                 before.carry_losses(&mut spec, &before.source, &unchanged);
                 before.carry_losses(&mut spec, &now, &traced.origins);

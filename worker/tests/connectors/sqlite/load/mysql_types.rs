@@ -18,6 +18,7 @@ use crate::sqlite::support::*;
 fn column(name: &str, native: &str, canonical: CanonicalType) -> Column {
     Column {
         always_has_fraction: false,
+        is_implicit: false,
         name: name.into(),
         native_type: native.into(),
         canonical,

@@ -47,13 +47,3 @@ pub fn with_fixes(mut check: Check, fixes: impl IntoIterator<Item = String>) -> 
     check.fixes.extend(fixes);
     check
 }
-
-/// Adds a comment to a `DROP` remedy saying that it must be run on the target. Unlike a check, an
-/// error does not show which database it concerns.
-pub fn label_target_fix(fix: String) -> String {
-    if fix.starts_with("DROP ") && !fix.ends_with(" -- on the target") {
-        format!("{fix} -- on the target")
-    } else {
-        fix
-    }
-}

@@ -30,7 +30,8 @@ pub fn object_conflict_error(others: &[&SchemaObject]) -> Error {
 
     let mut error = Error::permanent(Code::TargetNotEmpty, what);
     let drops = others.iter().take(NAMES_SHOWN_MAX);
-    let fixes = drops.flat_map(|object| object.undo.iter().cloned());
+    let drops = drops.flat_map(|object| &object.undo);
+    let fixes = drops.map(|drop| format!("{drop} -- on the target"));
     error.failure.fixes.extend(fixes);
     let recreate = "--target-mode recreate: drops these objects and the job's tables, and recreates them \
          from the source";

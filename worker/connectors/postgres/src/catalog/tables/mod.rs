@@ -497,6 +497,7 @@ fn build_column(row: &ColumnRow, labels: &EnumValuesByType) -> Column {
     let default = row.expression.as_deref().filter(|_| generated.is_none());
     Column {
         always_has_fraction: false,
+        is_implicit: false,
         updates_itself: false,
         stored_as: None,
         name: row.name.clone(),

@@ -251,6 +251,7 @@ mod tests {
     fn column(native: &str, canonical: CanonicalType) -> Column {
         Column {
             always_has_fraction: false,
+            is_implicit: false,
             name: "c".to_owned(),
             native_type: native.to_owned(),
             canonical,

@@ -63,14 +63,15 @@ async fn locate_row<W: TableWriter>(
         rows = if fails { first } else { second };
     }
     let single = [part(rows)?];
-    let Some(mut error) = reproduce(session, &single, error).await? else {
+    let Some(error) = reproduce(session, &single, error).await? else {
         return Ok(None);
     };
     if kind == RowOperation::Insert {
         let mut batch = RowBatch::new(table.writer.layout().columns);
         batch.push_cells(&rows[0][..table.writer.layout().columns]);
+        // The loader names the table, and the value that the server has rejected.
         if let Err(detailed) = table.writer.load(session, batch).await {
-            error = detailed;
+            return Ok(Some(with_row(&single[0], detailed)));
         }
     }
     Ok(Some(with_location(&single[0], error)))
@@ -106,18 +107,19 @@ pub(super) async fn run<S: PipelineSession>(session: &mut S, sql: &str) -> Resul
     Ok(())
 }
 
-/// Adds the statement's table and row to the message, unless it already names them.
+/// Adds the statement's table and row to the message.
 pub(super) fn with_location<W: TableWriter>(
     statement: &Statement<'_, W>,
     mut error: Error,
 ) -> Error {
-    let what = &mut error.failure.what;
     let table = format!("table {}: ", statement.table.writer.layout().name);
-    if !what.starts_with(&table) {
-        what.insert_str(0, &table);
-    }
-    if let Some(row) = statement.describe_row().filter(|row| !what.contains(row)) {
-        what.push_str(&format!(" (row {row})"));
+    error.failure.what.insert_str(0, &table);
+    with_row(statement, error)
+}
+
+fn with_row<W: TableWriter>(statement: &Statement<'_, W>, mut error: Error) -> Error {
+    if let Some(row) = statement.describe_row() {
+        error.failure.what.push_str(&format!(" (row {row})"));
     }
     error
 }
