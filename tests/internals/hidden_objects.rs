@@ -73,6 +73,7 @@ async fn cutover_check(url: &str, role: CutoverRole, name: &str) -> (CheckOutcom
             .expect("inspected")
             .tables,
         stop: WriteBlockMethod::Triggers,
+        active_rows: Default::default(),
         current: LeaseCheck::always(),
     };
     let checks = side

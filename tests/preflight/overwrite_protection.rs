@@ -1,14 +1,19 @@
 //! A job does not destroy rows that applications or other jobs wrote to its target.
 
+use std::time::Duration;
+
 use test_support::accounts::{Profile, use_profile};
 use test_support::oracle::{active_record, row_diff};
 use test_support::processes::sterna_command::{Sterna, TestDir, short_wait};
 use test_support::test_env::{Database, Kind, TestEnv};
+use test_support::wait::{pause, until};
 
 use crate::cutover::fixture::CutoverFixture;
 
 const ITEM: &str = "CREATE TABLE item (id integer NOT NULL PRIMARY KEY)";
 const HAS_NEW_ROW: &str = "SELECT count(*) = 1 FROM item WHERE id = 2";
+/// Exceeds the time for which a running job relies on its last look at the records.
+const RECORD_CHECK_WAIT: Duration = Duration::from_secs(5);
 
 /// Asserts that a clone with `mode` is rejected. It uses a new state directory, so it has no record
 /// of the cutover.
@@ -165,6 +170,100 @@ async fn an_older_job_cannot_change_an_active_target() {
         assert!(refused.stderr.contains("ST3009"), "{refused}");
         assert_eq!(target.query_bool(HAS_NEW_ROW).await, Ok(true));
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_resumed_copy_loads_nothing_into_an_active_target() {
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
+    let (source, target) = create_databases(&lab, Kind::Postgres).await;
+    let rows = "INSERT INTO item SELECT generate_series(3, 40000)";
+    source.exec(&[rows, "ANALYZE item"]).await;
+    let older = || {
+        let command = ["clone", &source.url, &target.url, "--state-dir=older"];
+        let slowly = [
+            "--partition-size=64KiB",
+            "--set=throttle.max_rate.rows=1k/s",
+        ];
+        Sterna::new(lab.dir.path(), &command).args(&slowly)
+    };
+    let interrupted = older().spawn();
+    until("the first rows", short_wait(), || async {
+        let has_rows = target.query_bool("SELECT count(*) > 0 FROM item").await;
+        (has_rows == Ok(true)).then_some(())
+    })
+    .await;
+    interrupted.signal("INT");
+    interrupted.finish(short_wait()).await;
+    let newer = ["--target-mode=recreate", "--complete"];
+    lab.follow(&source, &target, &newer).ok().await;
+    target.exec(&["DELETE FROM item"]).await;
+
+    let refused = older().run().await;
+    assert!(refused.stderr.contains("ST3009"), "{refused}");
+    let is_empty = target.query_bool("SELECT count(*) = 0 FROM item").await;
+    assert_eq!(is_empty, Ok(true));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_running_job_stops_only_if_a_later_job_has_activated_its_rows() {
+    for kind in [Kind::Postgres, Kind::Mariadb] {
+        let lab = TestEnv::new(&[kind]).await.expect("available");
+        let table = "CREATE TABLE item (id integer NOT NULL PRIMARY KEY, tenant integer NOT NULL)";
+        let source = lab.database(kind, "old").await;
+        let target = lab.database(kind, "new").await;
+        let rows = "INSERT INTO item VALUES (1, 7), (2, 8)";
+        source.exec(&[table, rows]).await;
+        target.exec(&[table]).await;
+        let job = |name: &str, filter: &str| {
+            let args = ["clone", &source.url, &target.url, "--follow"];
+            let rule = format!("table=[{{ name = 'item', filter = '{filter}' }}]");
+            let options = ["--progress=plain", "--state-dir", name, "--set", &rule];
+            Sterna::new(lab.dir.path(), &args).args(&options)
+        };
+        let append = ["--target-mode=append"];
+        let mut older = job("older", "tenant == 7").args(&append).spawn();
+        older.wait_output("in sync", short_wait()).await;
+
+        let other_tenant = job("other", "tenant == 8").args(&append);
+        other_tenant.args(&["--complete"]).ok().await;
+        pause(RECORD_CHECK_WAIT).await;
+        source.exec(&["INSERT INTO item VALUES (3, 7)"]).await;
+        until("the older job's row", short_wait(), || async {
+            let has_row = "SELECT count(*) = 1 FROM item WHERE id = 3";
+            (target.query_bool(has_row).await == Ok(true)).then_some(())
+        })
+        .await;
+
+        let both_tenants = job("both", "tenant in [7, 8]");
+        let adopt = ["--resync", "--overwrite-active-target", "--complete"];
+        both_tenants.args(&adopt).ok().await;
+        pause(RECORD_CHECK_WAIT).await;
+        source.exec(&["DELETE FROM item WHERE id = 3"]).await;
+        let stopped = older.finish(short_wait()).await;
+        assert!(stopped.stderr.contains("ST3009"), "{stopped}");
+        let is_intact = "SELECT count(*) = 3 FROM item";
+        assert_eq!(target.query_bool(is_intact).await, Ok(true));
+        let cancel = job("older", "tenant == 7").args(&append);
+        cancel.args(&["--cancel"]).ok().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn completion_without_a_record_needs_acceptance() {
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
+    let (source, target) = create_databases(&lab, Kind::Postgres).await;
+    let revoke = "REVOKE USAGE ON LANGUAGE plpgsql FROM PUBLIC";
+    target.exec(&[revoke]).await;
+    let complete = || lab.follow(&source, &target, &["--complete"]);
+    let refused = complete().run().await;
+    let acceptance = "omitted-protection:active-side-record";
+    assert!(
+        refused.stderr.contains("ST2011") && refused.stderr.contains(acceptance),
+        "{refused}"
+    );
+    complete().args(&["--accept", acceptance]).ok().await;
+    assert!(!active_record::exists(&target).await);
+    row_diff::assert_same(&source, &target, &[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

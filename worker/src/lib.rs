@@ -197,6 +197,7 @@ async fn start_with(
         saved_rows: SavedRowStore::default(),
         presence: SourcePresence::default(),
         snapshots: snapshot_registry::SnapshotRegistry::default(),
+        active_side_checks: Default::default(),
         deferred_checkpoints: watch::Sender::new(Default::default()),
         retained_logs: runtime::retained_log_monitor::RetainedLogMonitor::default(),
         downtimes: Default::default(),

@@ -118,6 +118,15 @@ pub fn names_same_database(one: &str, two: &str) -> bool {
     }
 }
 
+/// Returns a text that is equal for the URLs of one database at one address, whatever their accounts
+/// and connection options.
+pub(crate) fn database_location(url: &str) -> String {
+    match ServerUrl::parse(url) {
+        Some(parts) => serde_json::json!((addresses(url), parts.database())).to_string(),
+        None => url.split_once('?').map_or(url, |(path, _)| path).to_owned(),
+    }
+}
+
 /// Returns whether every host of `two` is also a host of `one`.
 pub fn includes_hosts(one: &str, two: &str) -> bool {
     let known = addresses(one);

@@ -7,7 +7,6 @@
 use std::collections::BTreeSet;
 
 use common::base::error_code::Code;
-use common::base::id::JobUid;
 use common::plan::naming;
 use common::plan::preflight_result::{Check, CheckScope};
 use common::schema::{EndpointFacts, TableRef, TableSchema};
@@ -104,25 +103,15 @@ pub(crate) async fn find_cutover(
     ))
 }
 
-/// Looks on the target for a cutover that involved `tables`, by a job that began after `own`. The
-/// preflight checks of `own` have seen the earlier ones.
-pub(crate) async fn find_later_cutover(
+/// Looks in the target's write blocks `at_target` for a cutover that involved `tables`.
+pub(crate) async fn find_target_cutover(
     target: &dyn Connector,
     spec: &JobSpec,
-    own: &JobUid,
+    at_target: WriteBlockListing,
     tables: &[(TableRef, TableRef)],
 ) -> Result<Option<Check>> {
-    let listing = target.guardable()?.covering_gates(Role::Target).await?;
-    let WriteBlockListing::Known(mut blocks) = listing else {
-        return Ok(None);
-    };
-    // A job's UID starts with the time of its submission.
-    blocks.retain(|block| block.job > own.0);
-    if blocks.is_empty() {
-        return Ok(None);
-    }
     let at_risk = find_tables_at_risk(target, tables).await?;
-    let [at_source, at_target] = [Vec::new(), blocks].map(WriteBlockListing::Known);
+    let at_source = WriteBlockListing::Known(Vec::new());
     Ok(evaluate(spec, at_source, at_target, &at_risk))
 }
 
@@ -178,18 +167,23 @@ fn evaluate(
     }
 }
 
-/// Lists the `tables` that the write block covers. Ignores case, because some servers do.
+/// Returns the form in which table names are compared. Ignores case, because some servers do.
+pub(crate) fn table_key(endpoint: &Endpoint) -> impl Fn(&TableRef) -> (String, String) + use<> {
+    let default = naming::default_schema(endpoint).unwrap_or_default();
+    move |table: &TableRef| {
+        let schema = table.schema.as_ref().unwrap_or(&default);
+        (schema.to_lowercase(), table.name.to_lowercase())
+    }
+}
+
+/// Lists the `tables` that the write block covers.
 fn list_covered_tables<'a>(
     block: &InstalledWriteBlock,
     endpoint: &Endpoint,
     tables: impl Iterator<Item = &'a TableRef>,
 ) -> Option<String> {
-    let default = naming::default_schema(endpoint).unwrap_or_default();
-    let key = |table: &TableRef| {
-        let schema = table.schema.as_ref().unwrap_or(&default);
-        (schema.to_lowercase(), table.name.to_lowercase())
-    };
-    let blocked: BTreeSet<_> = block.tables.iter().map(key).collect();
+    let key = table_key(endpoint);
+    let blocked: BTreeSet<_> = block.tables.iter().map(&key).collect();
     let covered = tables.filter(|table| blocked.is_empty() || blocked.contains(&key(table)));
     let names: Vec<String> = covered.map(ToString::to_string).collect();
     (!names.is_empty()).then(|| format_name_list(&names))

@@ -1,6 +1,6 @@
 //! The inputs, context and result of a work unit. Tasks access the worker only through these types.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -50,6 +50,8 @@ pub struct WorkerServices {
     pub snapshots: SnapshotRegistry,
     /// The jobs in a cutover that does not wait for their checkpoints yet.
     pub(crate) deferred_checkpoints: watch::Sender<BTreeSet<JobId>>,
+    /// The time until which each job's partitions rely on the last check of the active side.
+    pub(crate) active_side_checks: tokio::sync::Mutex<BTreeMap<JobId, tokio::time::Instant>>,
     pub(crate) retained_logs: RetainedLogMonitor,
     pub(crate) downtimes: DowntimeMeasurements,
     pub(crate) lock_yields: LockYields,

@@ -231,7 +231,7 @@ async fn run_task(ctx: &TaskContext, kind: TaskKind) -> UnitExit {
             inactive_side::require_write_block(ctx).boxed().await?;
         }
         if starts_replacing_rows(&kind) {
-            inspect::lineage::check_not_superseded(ctx).boxed().await?;
+            inspect::superseded::check_before_task(ctx).boxed().await?;
         }
         let result = dispatch(ctx, kind).await?;
         fault_injection::point(Fault::WorkerAfterTask).await?;
@@ -415,10 +415,14 @@ fn runs_after_cdc(kind: &TaskKind) -> bool {
     )
 }
 
-/// Returns whether the task begins to change rows that the target already has: by CDC, a sync or a reload.
+/// Returns whether the task begins to change rows that the target already has: by CDC, a sync, a reload
+/// or a replicated `DROP TABLE`.
 fn starts_replacing_rows(kind: &TaskKind) -> bool {
     match kind {
         TaskKind::Resync(_) => kind.resync_part().is_none(),
-        kind => matches!(kind, TaskKind::Follow { .. } | TaskKind::Join(_)),
+        kind => matches!(
+            kind,
+            TaskKind::Follow { .. } | TaskKind::Join(_) | TaskKind::Drop { .. }
+        ),
     }
 }

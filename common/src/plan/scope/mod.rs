@@ -3,6 +3,7 @@
 //! A job never changes, deletes or blocks a row outside its scope, and never reports one as a
 //! difference. The scope is a function of the plan, so all workers agree on it.
 
+mod active_rows;
 mod claims;
 mod inherited_rules;
 mod partitions;
@@ -13,6 +14,7 @@ mod translation;
 
 use std::borrow::Cow;
 
+pub use self::active_rows::{ActiveRows, RowOverlap};
 pub(super) use self::partitions::inherit_filters;
 pub use self::predicate::RowPredicate;
 use self::predicate::{ColumnTest, ValueTest};

@@ -58,6 +58,7 @@ use self::stream_reader::BackgroundReader;
 pub(super) use super::inspect::schema_drift::difference_from_plan;
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
+use crate::task::inspect::superseded::ActiveSideWatch;
 use crate::task::schema::create_foreign_keys::drop_acting_keys;
 use crate::task::verify::replay_snapshot::{self, ReplaySnapshot};
 
@@ -114,6 +115,7 @@ struct CdcTask<'a> {
     vacated_keys: Option<VacatedKeys>,
     snapshot: Weak<ReplaySnapshot>,
     conflicts: SiblingConflicts,
+    active_side: ActiveSideWatch,
 }
 
 /// The reason why the task stopped reading a change stream.
@@ -211,6 +213,7 @@ impl<'a> CdcTask<'a> {
             vacated_keys: None,
             snapshot: Weak::new(),
             conflicts: SiblingConflicts::default(),
+            active_side: ActiveSideWatch::start(),
         }
     }
 
@@ -584,6 +587,14 @@ impl<'a> CdcTask<'a> {
                 break;
             }
             end.idle = matches!(event, ChangeEvent::Idle { .. }) && self.spool_end.is_none();
+            // The check's session could wait for the locks of an open transaction, and a cutover for
+            // the check.
+            if matches!(event, ChangeEvent::Rows(_) | ChangeEvent::Drift(_))
+                && !(buffer.is_in_transaction() || self.checkpoint_when_idle)
+                && self.active_side.is_due()
+            {
+                Box::pin(self.active_side.check(self.ctx)).await?;
+            }
             end.exit = self.check_schema_change(&event, within);
             if end.exit.is_some() {
                 break;

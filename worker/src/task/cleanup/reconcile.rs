@@ -52,6 +52,7 @@ async fn add_write_block(ctx: &TaskContext, side: Side, records: &mut JobRecords
         turn: 0,
         tables: Vec::new(),
         stop: WriteBlockMethod::Triggers,
+        active_rows: Default::default(),
         current: ctx.lease_check(),
     };
     if let Some(token) = connector.guardable()?.fencing_token(&request).await? {

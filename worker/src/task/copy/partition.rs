@@ -39,7 +39,7 @@ use super::transforming_reader;
 use crate::runtime::metrics::RowStage;
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::{TaskContext, UnitExit, exit_with_error};
-use crate::task::inspect::schema_drift;
+use crate::task::inspect::{schema_drift, superseded};
 use crate::task::row_scope;
 
 /// The result of a partition's prepare phase.
@@ -57,6 +57,9 @@ pub(crate) async fn run(
     specs: Vec<PartitionSpec>,
     decided: Option<Epoch>,
 ) -> UnitExit {
+    if let Err(error) = Box::pin(superseded::check_before_partition(ctx)).await {
+        return exit_with_error(error);
+    }
     let opened = match &specs[..] {
         [spec] => open_writer(ctx, spec.table).await,
         group => open_group_writer(ctx, group),

@@ -135,6 +135,7 @@ pub(super) fn write_block_request(
             Side::Source => ctx.job.spec.cutover.stop.clone(),
             Side::Target => WriteBlockMethod::Triggers,
         },
+        active_rows: Default::default(),
         current: ctx.lease_check(),
     }
 }
@@ -344,6 +345,7 @@ pub(crate) async fn block_reloaded_tables(
         turn: 0,
         tables,
         stop: WriteBlockMethod::Triggers,
+        active_rows: Default::default(),
         current: ctx.lease_check(),
     };
     let target = ctx.target()?;

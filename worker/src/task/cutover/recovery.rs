@@ -85,6 +85,7 @@ impl BlockedSide {
             turn: 0,
             tables: Vec::new(),
             stop: WriteBlockMethod::Triggers,
+            active_rows: Default::default(),
             current: LeaseCheck::always(),
         });
         if let Some(work) = &mut block {

@@ -63,19 +63,3 @@ pub(crate) async fn check_new_job(ctx: &TaskContext, tables: &[TableSchema]) -> 
         .filter(|error| error.failure.code == Code::TargetActive)
         .map_or(Ok(()), Err)
 }
-
-/// Fails if a later job has made the target active, so that this job's changes are outdated.
-pub(crate) async fn check_not_superseded(ctx: &TaskContext) -> Result<()> {
-    let spec = &ctx.job.spec;
-    // A shared table has rows of several jobs, and so has the write block of a server group.
-    let is_exclusive = spec.loads_live_database() && !spec.shares_tables() && !spec.moves_server();
-    if !is_exclusive || spec.overwrite_active_target {
-        return Ok(());
-    }
-    let (target, plan) = (ctx.target()?, ctx.whole_plan().await?);
-    let tables = plan.tables.iter();
-    let names = Vec::from_iter(tables.map(|table| (table.source.place(), table.target.place())));
-    let found =
-        overwrite_after_cutover::find_later_cutover(&*target, spec, &ctx.job.uid, &names).await?;
-    preflight::blocking_error(found.as_slice()).map_or(Ok(()), Err)
-}

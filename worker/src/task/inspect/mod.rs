@@ -13,4 +13,5 @@ mod restricted_objects;
 pub(super) mod schema_drift;
 pub(crate) mod shard_checks;
 pub(crate) mod source_and_target;
+pub(super) mod superseded;
 pub(crate) mod table_selection;

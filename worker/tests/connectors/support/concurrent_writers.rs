@@ -100,6 +100,7 @@ pub fn write_block_work(job: &JobUid, token: u64, tables: &[TableSchema]) -> Wri
         turn: token,
         tables: tables.to_vec(),
         stop: WriteBlockMethod::Triggers,
+        active_rows: Default::default(),
         current: LeaseCheck::always(),
     }
 }

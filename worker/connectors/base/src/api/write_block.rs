@@ -10,6 +10,7 @@
 //! TRUNCATE triggers. These are detected in the source's change log or by
 //! [`WriteBlocker::columns`].
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -19,7 +20,9 @@ use common::cutover::key_generators::KeyGenerator;
 use common::cutover::shard_sequences::{SeriesChange, ShardSequence};
 use common::cutover::{SequenceValue, WriteBlockMethod};
 use common::plan::preflight_result::{Check, CheckScope};
+use common::plan::scope::ActiveRows;
 use common::schema::{TableRef, TableSchema};
+use serde::{Deserialize, Serialize};
 
 use super::endpoint_role_and_diagnostics::Role;
 use super::error::{Error, Result};
@@ -243,11 +246,34 @@ pub struct InstalledWriteBlock {
     /// The tables that have or had write-blocking triggers. Empty if unknown; the write block is
     /// then assumed to cover the whole database.
     pub tables: Vec<TableRef>,
+    /// The rows for which the job has made this database active. Empty until a switch has ended, and
+    /// in the records of Sterna 0.2.
+    pub active_rows: BTreeMap<TableRef, ActiveRows>,
 }
 
-/// Parses the result of [`WriteBlockRequest::table_list`]. Any other text lists no tables.
-pub fn parse_table_list(text: &str) -> Vec<TableRef> {
-    serde_json::from_str(text).unwrap_or_default()
+/// An entry of [`WriteBlockRequest::table_list`].
+#[derive(Serialize, Deserialize)]
+struct ListedTable {
+    #[serde(flatten)]
+    table: TableRef,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    rows: Option<ActiveRows>,
+}
+
+impl InstalledWriteBlock {
+    /// `table_list` is the result of [`WriteBlockRequest::table_list`]. Any other text lists no tables.
+    pub fn new(job: String, is_open: bool, table_list: &str) -> InstalledWriteBlock {
+        let listed: Vec<ListedTable> = serde_json::from_str(table_list).unwrap_or_default();
+        InstalledWriteBlock {
+            job,
+            is_open,
+            tables: listed.iter().map(|entry| entry.table.clone()).collect(),
+            active_rows: listed
+                .into_iter()
+                .filter_map(|entry| Some((entry.table, entry.rows?)))
+                .collect(),
+        }
+    }
 }
 
 /// The target tables on which to detect external writes. See [`WriteBlocker::watch`].
@@ -274,6 +300,8 @@ pub struct WriteBlockRequest {
     pub turn: u64,
     /// All tables of the job as defined in this database, indexed by table number.
     pub tables: Vec<TableSchema>,
+    /// The job's rows of `tables`, when [`WriteBlocker::drop_triggers`] must record them.
+    pub active_rows: BTreeMap<TableRef, ActiveRows>,
     /// The method of blocking writes in this database.
     pub stop: WriteBlockMethod,
     /// Lease check to run before every statement that creates, changes or drops an object.
@@ -300,15 +328,18 @@ impl WriteBlockRequest {
         message.chars().take(128).collect()
     }
 
-    /// Returns the names of the job's tables in the form that a switch stores.
+    /// Returns the job's tables and rows in the form that a switch stores.
     pub fn table_list(&self, default_schema: Option<&str>) -> String {
-        let tables = self.tables.iter().map(|table| TableRef {
-            schema: table
-                .schema
-                .as_deref()
-                .or(default_schema)
-                .map(str::to_owned),
-            name: table.name.clone(),
+        let tables = self.tables.iter().map(|table| ListedTable {
+            table: TableRef {
+                schema: table
+                    .schema
+                    .as_deref()
+                    .or(default_schema)
+                    .map(str::to_owned),
+                name: table.name.clone(),
+            },
+            rows: self.active_rows.get(&table.place()).cloned(),
         });
         serde_json::to_string(&Vec::from_iter(tables)).expect("names can be serialized")
     }

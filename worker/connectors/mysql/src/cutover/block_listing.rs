@@ -4,7 +4,7 @@ use common::base::error_code::Code;
 use common::base::limits;
 use common::schema::TableRef;
 use connector_base::api::write_block::{
-    BLOCK_TRIGGER_PREFIX, InstalledWriteBlock, WriteBlockListing, parse_table_list,
+    BLOCK_TRIGGER_PREFIX, InstalledWriteBlock, WriteBlockListing,
 };
 use connector_base::{Result, Role};
 
@@ -71,14 +71,10 @@ async fn list_in(session: &mut MysqlSession, database: &str) -> Result<WriteBloc
     let mut found = Vec::new();
     for row in rows {
         let (job, is_open) = (cell(&row, 0), cell(&row, 1).parse::<u8>() == Ok(OPEN));
-        let tables = parse_table_list(&cell(&row, 3));
+        let mut block = InstalledWriteBlock::new(job.clone(), is_open, &cell(&row, 3));
         // The records of finished jobs accumulate, and each search reads all triggers of the server.
-        if is_open && !tables.is_empty() {
-            found.push(InstalledWriteBlock {
-                job,
-                is_open,
-                tables,
-            });
+        if is_open && !block.tables.is_empty() {
+            found.push(block);
             continue;
         }
         let sql = format!(
@@ -95,11 +91,8 @@ async fn list_in(session: &mut MysqlSession, database: &str) -> Result<WriteBloc
             schema: Some(cell(trigger, 0)),
             name: cell(trigger, 1),
         });
-        found.push(InstalledWriteBlock {
-            job,
-            is_open,
-            tables: guarded.chain(tables).collect(),
-        });
+        block.tables.extend(guarded);
+        found.push(block);
     }
     Ok(WriteBlockListing::Known(found))
 }

@@ -17,7 +17,7 @@ use common::cutover::{SequenceValue, WriteBlockMethod};
 use common::plan::preflight_result::{Check, CheckScope};
 use common::schema::{TableRef, TableSchema};
 use connector_base::api::write_block::{
-    BLOCK_TRIGGER_PREFIX, InstalledWriteBlock, WriteBlockListing, parse_table_list,
+    BLOCK_TRIGGER_PREFIX, InstalledWriteBlock, WriteBlockListing,
 };
 use connector_base::shared::preflight::check_result_builders::{check_not_run, format_name_list};
 use connector_base::{CutoverRole, ExternalWrites, Result, Role, WriteBlockRequest, WriteBlocker};
@@ -470,18 +470,14 @@ async fn list_write_blocks(session: &mut SqliteSession) -> Result<Vec<InstalledW
         let sql = "SELECT DISTINCT tbl_name FROM sqlite_master WHERE type = 'trigger' AND instr(name, ?) = 1";
         let prefix = format!("{BLOCK_TRIGGER_PREFIX}{job}_");
         let list: String = cell(&row, 2)?;
-        let mut tables = parse_table_list(&list);
+        let mut block = InstalledWriteBlock::new(job, closed == 0, &list);
         for table in session.query(sql, args([&prefix])).await? {
-            tables.push(TableRef {
+            block.tables.push(TableRef {
                 schema: None,
                 name: cell(&table, 0)?,
             });
         }
-        gates.push(InstalledWriteBlock {
-            job,
-            is_open: closed == 0,
-            tables,
-        });
+        gates.push(block);
     }
     Ok(gates)
 }

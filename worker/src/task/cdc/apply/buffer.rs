@@ -287,6 +287,10 @@ impl<'a> ApplyBuffer<'a> {
             || self.nets.values().any(|net| !net.is_empty())
     }
 
+    pub(crate) fn is_in_transaction(&self) -> bool {
+        self.session.in_transaction
+    }
+
     /// Returns whether the buffer must be committed at the end of the source transaction.
     pub(crate) fn is_full(&self) -> bool {
         if self.keeps_transactions {
