@@ -6,6 +6,7 @@ use std::path::Path;
 
 use common::base::error_code::{Code, Failure};
 use common::base::failure_json::API_VERSION;
+use common::schema::counters::LaggingCounter;
 use common::spec::group::GroupMember;
 use common::spec::job::JobSpec;
 use common::stored;
@@ -33,6 +34,9 @@ pub struct RepairPlan {
     pub cluster: Vec<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group: Option<GroupMember>,
+    /// Whether a counter lags, which a repair corrects even without `ranges`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_lagging_counters: bool,
     pub ranges: Vec<PlannedRange>,
 }
 
@@ -90,6 +94,10 @@ impl RepairPlan {
             shared_tables,
             group: spec.group.clone(),
             cluster,
+            has_lagging_counters: verify
+                .schema
+                .iter()
+                .any(|found| found.kind == LaggingCounter::KIND),
             ranges: verify.differing.iter().map(range).collect(),
         }
     }

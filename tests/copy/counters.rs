@@ -1,7 +1,12 @@
 //! Counters never repeat a value after a copy, restore or repair, and `verify` reports one that would.
 
-use test_support::processes::sterna_command::Sterna;
+use test_support::processes::sterna_command::{Sterna, TestDir};
 use test_support::test_env::{Database, Kind, TestEnv};
+
+use crate::cutover::engine_pairs::DatabasePair;
+use crate::cutover::fixture::CutoverFixture;
+use crate::faults::fixture::server_control::query_strings;
+use crate::faults::fixture::server_pool::Engine;
 
 const INSERT: &str = "INSERT INTO member (n) VALUES (0)";
 
@@ -77,5 +82,46 @@ async fn counters_only_advance() {
         let lagging = verify().run().await;
         assert_eq!(lagging.code, 10, "{lagging}");
         assert_eq!(lagging.json()["schema_differences"][0]["kind"], "counter");
+        Sterna::new(lab.dir.path(), &["repair", "--plan", &plan])
+            .ok()
+            .await;
+        verify().ok().await;
+        assert_next_id(&target, 41).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cutover_passes_the_rows_and_the_previous_values() {
+    for (engine, key) in [
+        (Engine::PostgresPrepared, "nextval('ids')"),
+        (Engine::Mariadb, "nextval(ids)"),
+    ] {
+        let dir = TestDir::new();
+        let pair = DatabasePair::new([engine; 2], &dir)
+            .await
+            .expect("available");
+        let (source, target) = (&pair.source, &pair.target);
+        let table = format!("CREATE TABLE member (id bigint PRIMARY KEY DEFAULT {key}, n int)");
+        let next = format!(
+            "SELECT concat_ws(' ', {key}, {})",
+            key.replace("ids", "ticket")
+        );
+        source
+            .exec(&[
+                "CREATE SEQUENCE ids INCREMENT 10",
+                "CREATE SEQUENCE ticket",
+                &table,
+            ])
+            .await;
+        target.exec(&["CREATE SEQUENCE ticket START 500"]).await;
+        let options = ["--target-mode", "recreate", "--drift", "apply"];
+        let fixture =
+            CutoverFixture::start_with(dir, (&source.url, &target.url), "", &[], &options).await;
+        source.exec(&["INSERT INTO member VALUES (25, 0)"]).await;
+        fixture.switch("cutover").await;
+        assert_eq!(query_strings(target, &next).await, ["31 500"]);
+        let dir = fixture.complete().await;
+        pair.tear_down().await;
+        drop(dir);
     }
 }

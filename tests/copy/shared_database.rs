@@ -1,7 +1,7 @@
 //! Databases shared by several applications, migrated by a user with privileges on only one. The
 //! other applications' objects must not block the job on either side.
 
-use test_support::processes::sterna_command::TestDir;
+use test_support::processes::sterna_command::{Sterna, TestDir};
 use test_support::test_env::{Database, Kind, TestEnv};
 
 use crate::cutover::fixture::CutoverFixture;
@@ -52,6 +52,58 @@ async fn unrelated_sequences_need_no_privileges() {
     assert!(copied.stdout.contains("auth.ticket"), "{copied}");
     let counts_on = "SELECT nextval('mine_id_seq') = 2";
     assert_eq!(target.query_bool(counts_on).await, Ok(true));
+    assert_existing_table_privileges(&lab, (&source, &target)).await;
+}
+
+async fn assert_existing_table_privileges(lab: &TestEnv, (source, target): (&Database, &Database)) {
+    let (from, to) = (as_user("tenant", source), as_user("tenant", target));
+    // Neither side's other sequences concern a verification or an append.
+    source.exec(&["CREATE SEQUENCE neighbor"]).await;
+    target.exec(&["CREATE SEQUENCE neighbor"]).await;
+    let verify = || {
+        Sterna::new(
+            lab.dir.path(),
+            &["verify", &from.url, &to.url, "-t", "mine"],
+        )
+    };
+    verify().ok().await;
+    let append = [
+        "-t",
+        "mine",
+        "--no-replay",
+        "--target-mode",
+        "append",
+        "-x",
+        "sequence neighbor",
+    ];
+    target.exec(&["DELETE FROM mine"]).await;
+    lab.copy(&from, &to, &append).await;
+
+    // A role that can only read the table's sequence can compare the table, but not load it.
+    target
+        .exec(&["ALTER TABLE mine OWNER TO CURRENT_USER; GRANT ALL ON mine TO tenant; GRANT SELECT ON mine_id_seq TO tenant"])
+        .await;
+    verify().ok().await;
+    let refused = lab.clone(&from, &to, &append).run().await;
+    let grant = "GRANT SELECT, UPDATE ON SEQUENCE mine_id_seq";
+    assert!(refused.stderr.contains(grant), "{refused}");
+
+    // Only an owner can enable row-level security.
+    source
+        .exec(&["ALTER TABLE mine ENABLE ROW LEVEL SECURITY"])
+        .await;
+    target
+        .exec(&["GRANT ALL ON SEQUENCE mine_id_seq TO tenant"])
+        .await;
+    let truncate = ["-t", "mine", "--no-replay", "--target-mode", "truncate"];
+    source.exec(&["DROP SEQUENCE neighbor"]).await;
+    let refused = lab.clone(source, &to, &truncate).run().await;
+    assert!(
+        refused.code == 4 && refused.stderr.contains("only the owner"),
+        "{refused}"
+    );
+    let is_intact = "SELECT count(*) = 1 AND NOT (SELECT relrowsecurity FROM pg_class WHERE relname = 'mine') FROM mine";
+    assert_eq!(target.query_bool(is_intact).await, Ok(true));
 }
 
 #[tokio::test(flavor = "multi_thread")]

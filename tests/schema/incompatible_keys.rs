@@ -15,12 +15,19 @@ fn many_columns() -> (String, String) {
 async fn copy_with_notes(lab: &TestEnv, source: &Database, to: Kind, notes: &[&str]) -> Database {
     let target = lab.database(to, "keyed_copy").await;
     let sterna = |verb| Sterna::new(lab.dir.path(), &[verb, &source.url, &target.url]);
-    let accept = "--accept=omitted-integrity:*";
-    let plan = sterna("plan").args(&["-o", "json", accept]).ok().await;
+    let accept = [
+        "--accept=omitted-integrity:*",
+        "--accept=changed-results:group*",
+    ];
+    let plan = sterna("plan")
+        .args(&["-o", "json"])
+        .args(&accept)
+        .ok()
+        .await;
     for note in notes {
         assert!(plan.stdout.contains(note), "{note}: {plan}");
     }
-    lab.copy(source, &target, &[accept]).await;
+    lab.copy(source, &target, &accept).await;
     let verify = sterna("verify").env("XDG_STATE_HOME", &lab.dir.file("verified"));
     verify.ok().await;
     target

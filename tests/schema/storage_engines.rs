@@ -47,7 +47,19 @@ async fn assert_same(source: &Database, target: &Database) {
 async fn only_a_table_that_innodb_cannot_hold_keeps_its_engine_by_default() {
     let (lab, source) = create_source().await;
     let target = lab.database(Kind::Mariadb, "converted").await;
-    let report = lab.copy(&source, &target, &["-o", "json"]).await;
+    source
+        .exec(&[
+            "CREATE TABLE part (id int) ENGINE = MyISAM",
+            "CREATE TABLE parts (id int) ENGINE = MERGE UNION = (part)",
+        ])
+        .await;
+    let refused = lab.clone(&source, &target, &[]).run().await;
+    for word in ["ST2011", "changed-results:grouped", "changed-results:parts"] {
+        assert!(refused.stderr.contains(word), "{refused}");
+    }
+    source.exec(&["DROP TABLE parts, part"]).await;
+    let options = ["-o", "json", "--accept=changed-results:grouped"];
+    let report = lab.copy(&source, &target, &options).await;
     assert!(report.stdout.contains("\"storage engine of\""), "{report}");
     assert_eq!(
         query_strings(&target, ENGINES).await,

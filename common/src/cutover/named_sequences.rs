@@ -185,13 +185,8 @@ fn tied_column(plan: &Plan, side: Side, tie: &SequenceTie) -> Result<TiedColumn,
             "the column has no integer or decimal type",
         ));
     }
-    let mut leading = table
-        .indexes
-        .iter()
-        .filter_map(|index| index.columns.first());
     Ok(TiedColumn {
-        is_indexed: table.primary_key.first() == Some(&column.name)
-            || leading.any(|it| it.name == column.name),
+        is_indexed: table.has_index_on(&column.name),
         table: table.place(),
         name: column.name.clone(),
         is_negated: tie.is_negated,

@@ -71,6 +71,8 @@ pub struct JobContext {
     pub inconsistency_notes: Vec<String>,
     /// The items that a backup omits. Workers must not cache them.
     pub omitted: Vec<Item>,
+    /// Whether the source has tables that the job does not select.
+    pub has_excluded_tables: bool,
 }
 
 impl JobContext {
@@ -103,6 +105,7 @@ impl JobContext {
             ddl_baseline: Default::default(),
             inconsistency_notes: Default::default(),
             omitted: Default::default(),
+            has_excluded_tables: false,
         }
     }
 

@@ -20,8 +20,67 @@ impl PreviousCounters {
     }
 }
 
-/// A target table, and the lowest next value that its first counter may have.
-pub type CounterFloor<'a> = (&'a TableSchema, Option<u64>);
+/// A target table, and the lower bounds for its counters.
+#[derive(Clone, Copy, Debug)]
+pub struct CounterFloor<'a> {
+    pub table: &'a TableSchema,
+    /// A column, and the lowest next value that its counter may have.
+    pub next: Option<(&'a str, u64)>,
+    pub scan: UnindexedScan,
+    pub users: CounterUsers,
+}
+
+/// When to scan a table for the maximum of a column without an index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum UnindexedScan {
+    Always,
+    /// Only for a column without a floor, because the floor is the source's current value.
+    WithoutFloor,
+    /// Writes may be blocked.
+    Never,
+}
+
+/// Who else may generate keys in a table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CounterUsers {
+    Nobody,
+    Applications,
+    /// Other tenants or shards, each with its own series of keys.
+    Tenants,
+}
+
+impl<'a> CounterFloor<'a> {
+    /// Returns the floor of a table whose writes may be blocked.
+    pub fn without_scan(table: &'a TableSchema, next: Option<u64>) -> CounterFloor<'a> {
+        let column = table.counter_column().map(|column| column.name.as_str());
+        CounterFloor {
+            table,
+            next: column.zip(next),
+            scan: UnindexedScan::Never,
+            users: CounterUsers::Nobody,
+        }
+    }
+
+    /// Returns the lowest next value of the column's counter.
+    pub fn of_column(&self, name: &str) -> Option<u64> {
+        let (column, next) = self.next?;
+        (column == name).then_some(next)
+    }
+
+    /// Returns the lowest next value of the table's auto-increment counter.
+    pub fn of_table(&self) -> Option<u64> {
+        self.of_column(&self.table.counter_column()?.name)
+    }
+
+    /// Returns whether to read the maximum of the column although it has no index.
+    pub fn scans(&self, column: &str) -> bool {
+        match self.scan {
+            UnindexedScan::Always => true,
+            UnindexedScan::WithoutFloor => self.of_column(column).is_none(),
+            UnindexedScan::Never => false,
+        }
+    }
+}
 
 /// A counter of the target that would generate a value which is in use.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,17 +106,11 @@ impl LaggingCounter {
     /// Compares the `next` values of auto-increment columns, which no engine lets fall behind their
     /// rows, with their floors.
     pub fn among(floors: &[CounterFloor<'_>], next: Vec<Option<u64>>) -> Vec<LaggingCounter> {
-        let lagging = floors
-            .iter()
-            .zip(next)
-            .filter_map(|((table, floor), next)| {
-                let (next, floor) = next.zip(*floor).filter(|(next, floor)| next < floor)?;
-                Some(LaggingCounter::new(
-                    table.full_name(),
-                    next.into(),
-                    floor.into(),
-                ))
-            });
+        let lagging = floors.iter().zip(next).filter_map(|(floor, next)| {
+            let (next, required) = (next?, floor.of_table()?);
+            (next < required)
+                .then(|| LaggingCounter::new(floor.table.full_name(), next.into(), required.into()))
+        });
         lagging.collect()
     }
 }
@@ -66,5 +119,17 @@ impl TableSchema {
     /// Returns the column whose next value is [`TableSchema::auto_increment`].
     pub fn counter_column(&self) -> Option<&Column> {
         self.columns.iter().find(|column| column.auto_increment)
+    }
+
+    /// Returns whether the primary key or an index starts with the column.
+    pub fn has_index_on(&self, column: &str) -> bool {
+        let mut leading = self
+            .indexes
+            .iter()
+            .filter_map(|index| index.columns.first());
+        self.primary_key
+            .first()
+            .is_some_and(|first| first == column)
+            || leading.any(|first| first.name == column)
     }
 }

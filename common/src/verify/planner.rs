@@ -484,7 +484,6 @@ fn paired_columns(
     sides: ComparedEndpoints,
 ) -> Result<Vec<Option<Column>>, String> {
     let key = table.change_key();
-    let dialect = sides.target_engine.dialect();
     let mut pairs = Vec::new();
     for (column_of_rows, planned) in table.rows().copied_columns().zip(expected) {
         let name = &column_of_rows.name;
@@ -498,8 +497,7 @@ fn paired_columns(
             ));
         }
         // Hidden rowids are ignored, because rows without a key are compared as a multiset.
-        let compared =
-            is_key || (filter.selects(&table.source, name) && !dialect.is_hidden(planned));
+        let compared = is_key || (filter.selects(&table.source, name) && !planned.is_implicit);
         if compared && at_target.is_some() && existing.is_none() {
             return Err(format!(
                 "its column {} is generated on the target",

@@ -104,6 +104,10 @@ impl State {
             } else {
                 Vec::new()
             },
+            has_excluded_tables: job
+                .plan
+                .iter()
+                .any(|plan| plan.strategy.inventory.has_excluded_tables()),
             has_switched: job.phase == Phase::CutOver,
             awaits_verification: job.awaits_verification(),
             row_horizons: job.row_horizons(),

@@ -44,7 +44,7 @@ pub async fn run(args: RepairArgs, global: &GlobalArgs, signals: Signals) -> Res
     let all = repair_plan_file::read(&args.plan)?;
     let plans = Vec::from_iter(
         all.iter()
-            .filter(|plan| args.schema || !plan.ranges.is_empty()),
+            .filter(|plan| args.schema || plan.has_lagging_counters || !plan.ranges.is_empty()),
     );
     let Some(first) = plans.first() else {
         output::print_note(

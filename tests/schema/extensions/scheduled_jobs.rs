@@ -171,7 +171,8 @@ async fn a_copy_starts_the_events_of_the_source_only_on_request() {
             setup.push(format!("CREATE EVENT {name} ON SCHEDULE EVERY 1 DAY STARTS '2037-01-01' {status} DO DELETE FROM t"));
         }
         source.exec(&setup).await;
-        env.copy(&source, &target, &[]).await;
+        let report = env.copy(&source, &target, &[]).await;
+        assert!(report.stdout.contains(".`a` ENABLE"), "{report}");
         let enabled = "SELECT event_name FROM information_schema.events WHERE event_schema = DATABASE() AND status = 'ENABLED'";
         assert_eq!(query_strings(&target, enabled).await, [""; 0]);
         let starting = ["--target-mode", "recreate", "--start-scheduled-jobs"];
@@ -182,6 +183,32 @@ async fn a_copy_starts_the_events_of_the_source_only_on_request() {
             query_strings(&source, sql).await,
             query_strings(&target, sql).await
         );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn completing_a_partial_copy_starts_its_events_only_on_request() {
+    let env = TestEnv::new(&[Kind::Mariadb]).await.expect("available");
+    let source = env.database(Kind::Mariadb, "shop").await;
+    source
+        .exec(&[
+            "CREATE TABLE t (id int PRIMARY KEY)",
+            "CREATE TABLE secret (id int PRIMARY KEY)",
+            "CREATE EVENT a ON SCHEDULE EVERY 1 DAY STARTS '2037-01-01' DO DELETE FROM t",
+        ])
+        .await;
+    for (name, flag, is_started) in [
+        ("staging", None, false),
+        ("successor", Some("--start-scheduled-jobs"), true),
+    ] {
+        let target = env.database(Kind::Mariadb, name).await;
+        env.follow_until_synced(&source, &target, &["-x", "secret"])
+            .await;
+        let mut options = vec!["-x", "secret", "--complete"];
+        options.extend(flag);
+        env.follow(&source, &target, &options).ok().await;
+        let sql = "SELECT status = 'ENABLED' FROM information_schema.events WHERE event_schema = DATABASE()";
+        assert_eq!(target.query_bool(sql).await, Ok(is_started));
     }
 }
 

@@ -58,8 +58,7 @@ pub(crate) fn index_auto_increment(table: &mut TableSchema) {
     let Some(name) = counter.map(|column| column.name.clone()) else {
         return;
     };
-    let begins = |index: &Index| index.columns.first().is_some_and(|part| part.name == name);
-    if table.primary_key.first() == Some(&name) || table.indexes.iter().any(begins) {
+    if table.has_index_on(&name) {
         return;
     }
     table.indexes.push(Index {

@@ -129,7 +129,7 @@ impl Consequence {
             SchemaObject::ROW_SECURITY | "security label" => Consequence::Protection,
             "check" | "primary key" | "check constraint" | "constraint" | "foreign key"
             | "primary key of" => Consequence::Integrity,
-            "parent of" => Consequence::Results,
+            "parent of" | "MERGE engine of" | "per-group counter of" => Consequence::Results,
             "index" | "statistics" | "partitioning" | "tablespace" => Consequence::Performance,
             _ if kind.starts_with("comment") => Consequence::Metadata,
             _ => Consequence::Behavior,
@@ -244,6 +244,11 @@ pub struct Inventory {
 impl Inventory {
     pub fn is_empty(&self) -> bool {
         self.migrated.is_empty() && self.items.is_empty()
+    }
+
+    pub fn has_excluded_tables(&self) -> bool {
+        let mut tables = self.items.iter().filter(|item| item.kind == "table");
+        tables.any(|item| item.disposition == Disposition::Excluded)
     }
 
     pub fn omitted(&self) -> impl Iterator<Item = &Item> {

@@ -98,7 +98,7 @@ fn compare_conversions(left: &JobSpec, right: &JobSpec) -> [OptionComparison; 5]
     ]
 }
 
-fn compare_fixed_options(left: &JobSpec, right: &JobSpec) -> [OptionComparison; 20] {
+fn compare_fixed_options(left: &JobSpec, right: &JobSpec) -> [OptionComparison; 19] {
     let sizes = |it: &JobSpec| (it.partition_bytes, it.bucket_bytes, it.split_bytes_min);
     let follow = if [left.follow, right.follow].contains(&FollowMode::Off) {
         "--no-replay"
@@ -141,11 +141,6 @@ fn compare_fixed_options(left: &JobSpec, right: &JobSpec) -> [OptionComparison; 
             left.schema_map != right.schema_map,
         ),
         (
-            "start_scheduled_jobs",
-            "--start-scheduled-jobs",
-            left.start_scheduled_jobs != right.start_scheduled_jobs,
-        ),
-        (
             "large_objects",
             "--large-objects",
             left.large_objects != right.large_objects,
@@ -174,7 +169,7 @@ fn changed_rules_key(left: &JobSpec, right: &JobSpec) -> &'static str {
     if old == new { "table" } else { "sharding" }
 }
 
-fn compare_mutable_options(left: &JobSpec, right: &JobSpec) -> [OptionComparison; 21] {
+fn compare_mutable_options(left: &JobSpec, right: &JobSpec) -> [OptionComparison; 22] {
     let connection = |left: &Endpoint, right: &Endpoint| {
         left.url != right.url && names_same_database(&left.url, &right.url)
     };
@@ -202,6 +197,11 @@ fn compare_mutable_options(left: &JobSpec, right: &JobSpec) -> [OptionComparison
             "snapshot.lock",
             "--snapshot-lock",
             left.snapshot.lock != right.snapshot.lock,
+        ),
+        (
+            "start_scheduled_jobs",
+            "--start-scheduled-jobs",
+            left.start_scheduled_jobs != right.start_scheduled_jobs,
         ),
         ("verify", "--verify", left.verify != right.verify),
         ("allow_changing_source", "--allow-changing-source", changing),

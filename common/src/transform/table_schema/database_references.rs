@@ -2,7 +2,8 @@
 //! databases instead of schemas stores their bodies as written, so `shop.stock` would still name the
 //! source.
 //!
-//! A name is replaced only if it is certain to mean the database. Any other case is reported.
+//! A body is rewritten only if every use of the name is certain. Otherwise it is reported and left as it
+//! is, because a partly rewritten statement may be invalid.
 
 use crate::engine::type_name_parser::contains_word;
 use crate::plan::naming;
@@ -28,9 +29,11 @@ pub(crate) fn redirect_to_target(object: &mut SchemaObject, spec: &JobSpec) -> O
     }
     let (engine, from, to) = database_rename(spec)?;
     let definition = object.statements.last_mut()?;
-    let (rewritten, is_certain) = replace_database(engine, definition, &from, &to);
+    let Some(rewritten) = replace_database(engine, definition, &from, &to) else {
+        return Some(unredirected_item(object, &format!("database {from}")));
+    };
     *definition = rewritten;
-    (!is_certain).then(|| unredirected_item(object, &format!("database {from}")))
+    None
 }
 
 /// Returns the item for an object whose body may still refer to `original`, such as `database shop`.
@@ -64,9 +67,9 @@ fn database_rename(spec: &JobSpec) -> Option<(Engine, String, String)> {
     (from != to).then_some((engine, from, to))
 }
 
-/// Returns `sql` with the qualifier `to` instead of `from`, and whether no other use of `from` can
-/// mean the database.
-fn replace_database(engine: Engine, sql: &str, from: &str, to: &str) -> (String, bool) {
+/// Returns `sql` with the qualifier `to` instead of `from`, or `None` if the meaning of a use of
+/// `from` is uncertain.
+fn replace_database(engine: Engine, sql: &str, from: &str, to: &str) -> Option<String> {
     let syntax = Syntax {
         comments: CommentStyle::Versioned(&[]),
         ..engine.syntax()
@@ -77,7 +80,7 @@ fn replace_database(engine: Engine, sql: &str, from: &str, to: &str) -> (String,
     let has_keyword = |keyword| tokens.iter().any(|token| token.is_keyword(keyword));
     let is_at = |at: usize, symbol| tokens.get(at).is_some_and(|token| token.is_symbol(symbol));
     if has_keyword("JAVASCRIPT") {
-        return (sql.to_owned(), !sql.contains(&format!("{from}.")));
+        return (!sql.contains(&format!("{from}."))).then(|| sql.to_owned());
     }
     // With ANSI_QUOTES, the lexer takes a quoted name for a string.
     let is_named = |at: &usize| {
@@ -92,21 +95,22 @@ fn replace_database(engine: Engine, sql: &str, from: &str, to: &str) -> (String,
     let may_be_table = !others.is_empty() || ["new", "old"].contains(&&*from.to_lowercase());
     let is_in_string =
         |token: &Token<'_>| token.kind == TokenKind::String && contains_word(token.text, from);
-    let mut is_certain = !(has_keyword("EXECUTE") && tokens.iter().any(is_in_string));
+    if has_keyword("EXECUTE") && tokens.iter().any(is_in_string) {
+        return None;
+    }
     let (mut rewritten, mut copied) = (String::new(), 0);
     for at in qualifiers {
         let token = &tokens[at];
         let is_database = !may_be_table || is_at(at + 3, '.') || is_at(at + 3, '(');
         // Only some servers ignore the case of a database's name.
-        if is_database && token.value() == from {
-            rewritten += &sql[copied..token.start];
-            rewritten += &spell_like(token, to);
-            copied = token.end();
-        } else {
-            is_certain = false;
+        if !is_database || token.value() != from {
+            return None;
         }
+        rewritten += &sql[copied..token.start];
+        rewritten += &spell_like(token, to);
+        copied = token.end();
     }
-    (rewritten + &sql[copied..], is_certain)
+    Some(rewritten + &sql[copied..])
 }
 
 /// Quotes `name` if it or the replaced `token` needs that, so that a failback restores the original text.
@@ -128,43 +132,38 @@ mod tests {
 
     #[test]
     fn only_certain_references_are_replaced() {
-        for (body, expected, is_certain) in [
+        let replace = |body, to| replace_database(Engine::Mysql, body, "shop", to);
+        for (body, expected) in [
             (
                 "DO CALL shop.f(); DELETE t FROM t, `shop`.u",
                 "DO CALL copy.f(); DELETE t FROM t, `copy`.u",
-                true,
             ),
             (
                 "DEFINER=`shop`@`%` x SELECT * FROM \"shop\".t",
                 "DEFINER=`shop`@`%` x SELECT * FROM \"copy\".t",
-                true,
             ),
             (
                 "SELECT shop.shop.id, shop.f(1) FROM shop",
                 "SELECT copy.shop.id, copy.f(1) FROM shop",
-                true,
             ),
             (
                 "SELECT 'shop.t' FROM shop -- shop.t",
                 "SELECT 'shop.t' FROM shop -- shop.t",
-                true,
-            ),
-            (
-                "SELECT shop.id FROM t shop",
-                "SELECT shop.id FROM t shop",
-                false,
-            ),
-            ("DELETE FROM SHOP.t", "DELETE FROM SHOP.t", false),
-            (
-                "EXECUTE IMMEDIATE 'DO shop.f()'",
-                "EXECUTE IMMEDIATE 'DO shop.f()'",
-                false,
             ),
         ] {
-            let replaced = replace_database(Engine::Mysql, body, "shop", "copy");
-            assert_eq!(replaced, (expected.to_owned(), is_certain));
+            assert_eq!(replace(body, "copy").as_deref(), Some(expected));
         }
-        let quoted = replace_database(Engine::Mysql, "CALL shop.f()", "shop", "shop-2");
-        assert_eq!(quoted.0, "CALL `shop-2`.f()");
+        for uncertain in [
+            "SELECT shop.id FROM t shop",
+            "SELECT shop.shop.name FROM shop.shop",
+            "DELETE FROM SHOP.t",
+            "EXECUTE IMMEDIATE 'DO shop.f()'",
+        ] {
+            assert_eq!(replace(uncertain, "copy"), None, "{uncertain}");
+        }
+        assert_eq!(
+            replace("CALL shop.f()", "shop-2").as_deref(),
+            Some("CALL `shop-2`.f()")
+        );
     }
 }

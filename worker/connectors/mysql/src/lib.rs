@@ -277,11 +277,8 @@ impl Connector for MysqlConnector {
         &self,
         objects: &[SchemaObject],
         only_passive: bool,
-    ) -> Result<()> {
-        if only_passive {
-            return Ok(());
-        }
-        cutover::events::start_migrated(&self.host, objects).await
+    ) -> Result<Vec<String>> {
+        cutover::events::start_migrated(&self.host, objects, only_passive).await
     }
 
     async fn refresh(&self, objects: &mut Vec<SchemaObject>, _: &JobSpec) -> Result<()> {

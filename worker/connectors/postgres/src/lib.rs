@@ -273,7 +273,11 @@ impl Connector for Postgres {
         Ok(&self.host)
     }
 
-    async fn start_scheduled_jobs(&self, _: &[SchemaObject], only_passive: bool) -> Result<()> {
+    async fn start_scheduled_jobs(
+        &self,
+        _: &[SchemaObject],
+        only_passive: bool,
+    ) -> Result<Vec<String>> {
         let mut session = self.host.open_new(Role::Target, PgPurpose::Ddl).await?;
         ddl::extension_data::schedulers::resume(&mut session, only_passive).await
     }

@@ -87,7 +87,7 @@ async fn resolve(ctx: &TaskContext, work: ResolveRequest) -> Result<TaskResult> 
         Box::pin(shards::continue_merged_sequences(ctx, altered.clone())).await?;
         Box::pin(counters::advance_at_completion(ctx)).await?;
         Box::pin(active_side_record::write_at_completion(ctx)).await?;
-        Box::pin(create_objects::start_scheduled_jobs(ctx)).await?;
+        items.extend(Box::pin(create_objects::start_scheduled_jobs(ctx)).await?);
         incremental_backup::record_log_retention(ctx).await?;
     }
     let notes = archive_notes(ctx, completes).await?;

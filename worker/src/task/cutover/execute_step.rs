@@ -27,7 +27,9 @@ use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::inspect;
 use crate::task::schema::create_foreign_keys::{alter_cutover_keys, comment_on_postponed_keys};
-use crate::task::schema::{create_objects, existing_objects, extension_data, named_sequences};
+use crate::task::schema::{
+    counters, create_objects, existing_objects, extension_data, named_sequences,
+};
 use crate::task::verify::schema_check;
 
 /// How long lifting a write block waits for the other server, which may be down.
@@ -149,7 +151,7 @@ async fn disarm(ctx: &TaskContext, step: &CutoverTask, side: Side) -> Result<Tas
     if !step.drops_only_triggers() {
         active_side_record::ensure_open(guard, &end.work, side).await?;
     }
-    active_side_record::write(guard, &end.work).await?;
+    Box::pin(active_side_record::write(ctx, guard, &end.work)).await?;
     let plan = ctx.plan()?;
     let mut items = existing_objects::refresh_after_switch(ctx, step, side).await?;
     if side == Side::Target && plan.strategy.cutover_keys.is_some() {
@@ -213,6 +215,7 @@ async fn install_blocks(ctx: &TaskContext, step: &CutoverTask) -> Result<Install
         CutoverEndpoint::open(ctx, step, step.to.other())?,
         CutoverEndpoint::open(ctx, step, step.to)?,
     );
+    Box::pin(active_side_record::test_creation(ctx, &new)).await?;
     // Applications do not use the new side yet. Block writes there to prevent accidental ones.
     new.install_write_block(ctx, step, true).await?;
     // This also clears the mark of an abandoned attempt.
@@ -267,6 +270,9 @@ async fn sync_sequences(
         guard.continue_counters(&new.work, &numbers)
     };
     ctx.meter.timed(WaitOn::Target, raising).await?;
+    if step.is_first {
+        Box::pin(counters::restore_previous(ctx)).await?;
+    }
     Box::pin(named_sequences::advance(ctx, plan, new.side)).await?;
     Box::pin(shard_sequences::interleave(ctx, plan, new.side)).await
 }

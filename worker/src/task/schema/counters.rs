@@ -1,7 +1,8 @@
 //! Enforces and verifies the rule of [`common::schema::counters`].
 //!
-//! The counters of shards and of tenants that stay in use on both sides keep series of their own, so
-//! the rule does not apply to them. A cutover transfers the source's values itself.
+//! The rule is applied when a table has been loaded and when the job completes. The counters of shards and
+//! of tenants that stay in use on both sides keep series of their own, so only the former applies to them.
+//! A cutover transfers the source's values itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,11 +10,11 @@ use std::time::Duration;
 use common::base::limits::BATCH_TABLES_MAX;
 use common::cutover::named_sequences::{SequenceAdvance, SequenceState};
 use common::engine::type_name_parser::contains_word;
-use common::plan::naming;
+use common::plan::{TablePlan, naming};
 use common::schema::access_changes::bare_name;
-use common::schema::counters::{CounterFloor, LaggingCounter};
+use common::schema::counters::{CounterFloor, CounterUsers, LaggingCounter, UnindexedScan};
 use common::schema::{CanonicalType, Catalog, ColumnDefault, TableRef, TableSchema};
-use common::spec::job::{FollowMode, JobPurpose, JobSpec};
+use common::spec::job::{FollowMode, JobPurpose, JobSpec, TargetMode};
 use connector_base::api::change_stream_and_applier::ROUTE_LANE;
 use connector_base::{Connector, Result, Role, TargetTableState};
 
@@ -21,6 +22,9 @@ use crate::runtime::work_unit_context::TaskContext;
 
 /// The time that the servers' own replication gets to catch up, and in which a busy source shows itself.
 const RECHECK_DELAY: Duration = Duration::from_secs(1);
+
+/// A larger table is not scanned for a column whose counter continues from the source's current value.
+const SCANNED_BYTES_MAX: u64 = 1 << 30;
 
 type SequenceStates = BTreeMap<TableRef, SequenceState>;
 
@@ -93,6 +97,7 @@ async fn record_previous(
 }
 
 /// Gives back the values that counters have lost with their tables, or to the source's lower values.
+/// Writes may be blocked.
 pub(crate) async fn restore_previous(ctx: &TaskContext) -> Result<()> {
     let plan = ctx.plan()?;
     let previous = &plan.strategy.previous_counters;
@@ -109,7 +114,7 @@ pub(crate) async fn restore_previous(ctx: &TaskContext) -> Result<()> {
             }
             _ => true,
         };
-        fits.then_some((&table.target, Some(next)))
+        fits.then(|| CounterFloor::without_scan(&table.target, Some(next)))
     });
     let sequences = previous.sequences.iter().map(|(name, next, ascends)| {
         (
@@ -124,44 +129,113 @@ pub(crate) async fn restore_previous(ctx: &TaskContext) -> Result<()> {
     advance(ctx, &Vec::from_iter(floors), &sequences.collect()).await
 }
 
+/// Returns whether the job's tables share their key space with other tenants or shards.
+fn has_own_series(spec: &JobSpec) -> bool {
+    let stays_in_use = !spec.purpose.is_migration() || spec.follow == FollowMode::Live;
+    spec.is_sharded() || spec.is_merged() || (spec.has_filters() && stays_in_use)
+}
+
+/// Returns the floor for `next`, the value of the source's counter. Unless that value `is_current`, rows
+/// may have passed it.
+fn planned_floor<'a>(
+    spec: &JobSpec,
+    table: &'a TablePlan,
+    next: Option<u64>,
+    is_current: bool,
+) -> CounterFloor<'a> {
+    // The column may be renamed, or take its default from a sequence that it does not own.
+    let position = table
+        .rows()
+        .columns
+        .iter()
+        .position(|column| column.auto_increment);
+    let column = position.and_then(|position| table.target.columns.get(position));
+    let users = if has_own_series(spec) {
+        CounterUsers::Tenants
+    } else if spec.target_mode == TargetMode::Append {
+        CounterUsers::Applications
+    } else {
+        CounterUsers::Nobody
+    };
+    CounterFloor {
+        table: &table.target,
+        next: column.map(|column| column.name.as_str()).zip(next),
+        scan: unindexed_scan(&table.source, is_current && !spec.source.is_archive()),
+        users,
+    }
+}
+
+fn unindexed_scan(source: &TableSchema, is_current: bool) -> UnindexedScan {
+    match is_current && source.bytes_estimate > SCANNED_BYTES_MAX {
+        true => UnindexedScan::WithoutFloor,
+        false => UnindexedScan::Always,
+    }
+}
+
+/// Advances the counters of `tables`, which have just been loaded, to the source's `values`.
+pub(super) async fn advance_loaded(
+    ctx: &TaskContext,
+    tables: &[TablePlan],
+    values: &[Option<u64>],
+) -> Result<()> {
+    let (plan, spec) = (ctx.plan()?, &ctx.job.spec);
+    // Within one engine, new tables get the source's values with their definitions and objects.
+    let can_wait = plan.source.engine == plan.target.engine
+        && spec.makes_tables()
+        && spec.follow != FollowMode::Live
+        && !has_own_series(spec);
+    // A file has one writer, whose index task sets the value.
+    if can_wait || spec.target.is_archive() || plan.target.engine.facts().is_file {
+        return Ok(());
+    }
+    let is_current = plan.follow != FollowMode::Off || plan.snapshot;
+    let counted = tables.iter().zip(values);
+    let counted =
+        counted.filter(|(table, _)| !spec.makes_tables() || may_have_counter(&table.target));
+    let floors = counted.map(|(table, next)| planned_floor(spec, table, *next, is_current));
+    let floors = Vec::from_iter(floors);
+    advance(ctx, &floors, &SequenceStates::new()).await
+}
+
 /// Advances the counters of a completed copy, restore or repair to the source's, and past the rows.
 pub(crate) async fn advance_at_completion(ctx: &TaskContext) -> Result<()> {
     let spec = &ctx.job.spec;
     let is_repair = matches!(&spec.purpose, JobPurpose::Repair(options) if !options.dry_run);
     let is_live = !is_repair && spec.follow == FollowMode::Live;
-    let has_tenants =
-        spec.has_filters() || !spec.shared_tables.is_empty() || (is_live && spec.shares_tables());
-    let has_own_series =
-        spec.is_sharded() || spec.is_merged() || (has_tenants && (is_live || is_repair));
-    if !(is_repair || spec.loads_live_database()) || has_own_series {
+    if !(is_repair || spec.loads_live_database()) || has_own_series(spec) {
         return Ok(());
     }
     let plan = ctx.whole_plan().await?;
-    let tables = Vec::from_iter(
-        plan.tables
-            .iter()
-            .filter(|table| may_have_counter(&table.target)),
-    );
-    let sources = Vec::from_iter(tables.iter().map(|table| &table.source));
-    let mut values = Vec::from_iter(sources.iter().map(|table| table.auto_increment));
+    let is_counted =
+        |table: &&TablePlan| may_have_counter(&table.target) || may_have_counter(&table.source);
+    let tables = Vec::from_iter(plan.tables.iter().filter(is_counted));
     if is_live && !tables.is_empty() {
         let current = ctx.shared.contexts.fetch_current(ctx.lease.job, &ctx.job);
         if Box::pin(current).await?.has_switched {
             return Ok(());
         }
-        // A job can be completed after the loss of its source.
-        values = next_values(&*ctx.source()?, &sources)
-            .await
-            .unwrap_or(values);
     }
+    let sources = Vec::from_iter(tables.iter().map(|table| &table.source));
+    let saves_scan = |table: &&TableSchema| {
+        unindexed_scan(table, !spec.source.is_archive()) != UnindexedScan::Always
+    };
+    let mut current = None;
+    if is_live || sources.iter().any(saves_scan) {
+        // A job can be completed after the loss of its source.
+        current = next_values(&*ctx.source()?, &sources).await.ok();
+    }
+    let is_current = current.is_some();
+    let values =
+        current.unwrap_or_else(|| sources.iter().map(|table| table.auto_increment).collect());
     let floors = tables.iter().zip(values);
-    let floors = floors.map(|(table, next)| counter_floor(&table.source, &table.target, next));
+    let floors =
+        Vec::from_iter(floors.map(|(table, next)| planned_floor(spec, table, next, is_current)));
     // A migration copies the values of sequences as objects.
     let sequences = match is_repair {
         true => job_sequences(&*ctx.source()?, spec, &sources).await?,
         false => SequenceStates::new(),
     };
-    advance(ctx, &Vec::from_iter(floors), &sequences).await
+    advance(ctx, &floors, &sequences).await
 }
 
 async fn advance(
@@ -220,11 +294,9 @@ async fn find_lagging(
     let mut values = Vec::from_iter(sources.iter().map(|table| table.auto_increment));
     let mut sequences = job_sequences(source, spec, &sources).await?;
     let pairs = (&sources[..], &targets[..]);
-    if compare(target, pairs, &values, &sequences)
-        .await?
-        .is_empty()
-    {
-        return Ok(Vec::new());
+    let lagging = compare(target, pairs, &values, &sequences).await?;
+    if lagging.is_empty() {
+        return Ok(lagging);
     }
     tokio::time::sleep(RECHECK_DELAY).await;
     for (before, now) in values.iter_mut().zip(next_values(source, &sources).await?) {
@@ -268,7 +340,10 @@ fn counter_floor<'a>(
 ) -> CounterFloor<'a> {
     let columns = source.counter_column().zip(target.counter_column());
     let is_same = columns.is_some_and(|(from, to)| from.name.eq_ignore_ascii_case(&to.name));
-    (target, next.filter(|_| is_same))
+    CounterFloor {
+        scan: unindexed_scan(source, true),
+        ..CounterFloor::without_scan(target, next.filter(|_| is_same))
+    }
 }
 
 fn default_expressions(table: &TableSchema) -> impl Iterator<Item = &str> {

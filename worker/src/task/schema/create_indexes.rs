@@ -13,7 +13,7 @@ use common::protocol::task::TaskKind;
 use common::schema::{SchemaObject, TableSchema};
 use connector_base::{Error, Result};
 
-use super::{table_ddl, target_only};
+use super::{counters, table_ddl, target_only};
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::inspect::schema_drift;
@@ -41,6 +41,7 @@ pub(crate) async fn run(ctx: &TaskContext, kind: &TaskKind) -> Result<()> {
         }
         objects = index_objects(ctx).await?;
     }
+    let values = Vec::from_iter(tables.iter().map(|table| table.target.auto_increment));
     match (table_ddl::run(ctx, kind, tables, objects).await, kind) {
         // The source's primary key may have changed during the copy.
         (Err(error), TaskKind::Key { table }) => {
@@ -49,6 +50,7 @@ pub(crate) async fn run(ctx: &TaskContext, kind: &TaskKind) -> Result<()> {
         (Err(error), TaskKind::Index { table }) => Err(add_reload_remedy(ctx, *table, error)),
         (Ok(()), _) if matches!(kind.first_member(), TaskKind::Index { .. }) => {
             let tables = table_ddl::member_tables(ctx, kind)?;
+            Box::pin(counters::advance_loaded(ctx, &tables, &values)).await?;
             Box::pin(target_only::keep(ctx, kind, &tables)).await
         }
         (result, _) => result,
@@ -74,20 +76,17 @@ async fn table_partitions(ctx: &TaskContext, kind: &TaskKind) -> Result<Vec<Tabl
 }
 
 /// Returns the objects that an index task consults: those added since planning, on which an index
-/// may depend, and the sequence values of tables that the job did not create.
+/// may depend.
 pub(super) async fn index_objects(ctx: &TaskContext) -> Result<Vec<SchemaObject>> {
     if ctx.plan()?.former.is_none() && ctx.job.spec.makes_tables() {
         return Ok(Vec::new());
     }
-    let is_needed = |object: &&SchemaObject| {
-        object.optional || (!ctx.job.spec.makes_tables() && object.is_value())
-    };
     Ok(ctx
         .whole_plan()
         .await?
         .objects
         .iter()
-        .filter(is_needed)
+        .filter(|object| object.optional)
         .cloned()
         .collect())
 }

@@ -13,7 +13,7 @@ use common::plan::objects::is_other_product;
 use common::plan::preflight_result::{Check, CheckScope};
 use common::plan::{Plan, TablePlan};
 use common::protocol::task::{TaskKind, TaskResult};
-use common::schema::inventory::{Item, Reason};
+use common::schema::inventory::Item;
 use common::schema::{Catalog, SchemaObject};
 use common::spec::job::JobSpec;
 use connector_base::api::extension_data::OBJECT_KIND;
@@ -149,7 +149,7 @@ async fn refresh_sequence_values(ctx: &TaskContext, objects: &mut [SchemaObject]
 }
 
 /// Starts the scheduled jobs of a completed job, so that they cannot disturb its verification. After a
-/// cutover, they already run on the active side. Returns an item if a live job leaves them paused.
+/// cutover, they already run on the active side. Returns an item that names those that stay paused.
 pub(crate) async fn start_scheduled_jobs(ctx: &TaskContext) -> Result<Option<Item>> {
     let spec = &ctx.job.spec;
     if !spec.loads_live_database() {
@@ -162,29 +162,29 @@ pub(crate) async fn start_scheduled_jobs(ctx: &TaskContext) -> Result<Option<Ite
         return Ok(None);
     }
     let current = ctx.shared.contexts.fetch_current(ctx.lease.job, &ctx.job);
-    if Box::pin(current).await?.has_switched {
+    let current = Box::pin(current).await?;
+    if current.has_switched {
         return Ok(None);
     }
-    // A copy that Sterna 0.2 planned has not announced that they stay paused.
-    let only_passive = !spec.starts_scheduled_jobs() && plan.strategy.gates_every_harm;
-    ctx.target()?
-        .start_scheduled_jobs(&plan.objects, only_passive)
+    let is_released_live_job = spec.follow == FollowMode::Live && !plan.strategy.gates_every_harm;
+    let starts = is_released_live_job || spec.starts_scheduled_jobs(current.has_excluded_tables);
+    let paused = ctx
+        .target()?
+        .start_scheduled_jobs(&plan.objects, !starts)
         .await?;
-    // Tables may have been excluded since planning.
-    let is_reported =
-        only_passive && spec.follow == FollowMode::Live && plan.objects.iter().any(is_scheduler);
-    let note = "events and pg_cron jobs stay paused, because the job hides or omits data";
-    Ok(is_reported.then(|| {
-        Item::omitted_definition("start of", "scheduled jobs", Reason::NotRequested).with_note(note)
-    }))
+    let note = format!(
+        "scheduled jobs are paused on the target; to start them, run there: {}",
+        paused.join("; ")
+    );
+    Ok((!paused.is_empty()).then(|| Item::excluded("start of", "scheduled jobs").with_note(note)))
 }
 
 /// Adds a note if the job copies scheduled jobs and leaves them paused.
 pub(crate) fn note_paused_jobs(spec: &JobSpec, catalog: &mut Catalog) {
-    let note = "without a cutover, events and pg_cron jobs stay paused, so that they do not run twice; \
-                if the target replaces the source, add --start-scheduled-jobs";
+    let note = "events and pg_cron jobs start only with a cutover or --start-scheduled-jobs, so that \
+                they do not run twice";
     if spec.loads_live_database()
-        && !spec.starts_scheduled_jobs()
+        && !spec.starts_scheduled_jobs(catalog.findings.inventory.has_excluded_tables())
         && !is_other_product(&catalog.source, &catalog.target)
         && catalog
             .objects

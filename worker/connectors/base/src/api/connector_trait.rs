@@ -463,13 +463,13 @@ pub trait Connector: Send + Sync {
 
     /// Starts the scheduled jobs among a job's `objects`, which were created paused. Opening a write
     /// block does that too. `only_passive` selects the settings that run nothing by themselves, such as
-    /// pg_partman's.
+    /// pg_partman's. Returns the statements that would start the jobs that stay paused.
     async fn start_scheduled_jobs(
         &self,
         _objects: &[SchemaObject],
         _only_passive: bool,
-    ) -> Result<()> {
-        Ok(())
+    ) -> Result<Vec<String>> {
+        Ok(Vec::new())
     }
 
     /// Returns the interface for change data capture. Fails if the engine has no change log.

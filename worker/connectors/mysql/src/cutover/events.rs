@@ -6,6 +6,8 @@
 //! A replica gives the same status to every replicated event, even a disabled one. It keeps the
 //! primary's server ID as the originator, whereas a local `ALTER EVENT` stores the server's own.
 
+use std::collections::BTreeMap;
+
 use common::base::error_code::{Code, ErrorClass};
 use common::cutover::block_scope::BlockScope;
 use common::plan::preflight_result::Check;
@@ -43,14 +45,18 @@ impl Event {
         !is_ascii && !self.charset.starts_with("utf8")
     }
 
-    /// `ALTER EVENT` stores the session's character set and collation, but keeps the bytes of the
-    /// body. Without `DEFINER`, the event would run with Sterna's privileges afterwards.
-    fn alter_statements(&self, status: &str) -> Vec<String> {
+    /// Without `DEFINER`, the event would run with the privileges of whoever alters it.
+    fn alter_sql(&self, status: &str) -> String {
         let database = quote_ident(&self.database);
-        let alter = format!(
+        format!(
             "ALTER DEFINER = {} EVENT {database}.{} {status}",
             self.definer, self.name
-        );
+        )
+    }
+
+    /// `ALTER EVENT` stores the session's character set and collation, but keeps the bytes of the body.
+    fn alter_statements(&self, status: &str) -> Vec<String> {
+        let alter = self.alter_sql(status);
         let settings = format!(
             "SET character_set_client = {}, collation_connection = {}",
             text_literal(&self.charset),
@@ -125,25 +131,37 @@ pub(super) async fn set_running(
         .map(drop)
 }
 
-/// Starts the events among `objects` that run on the source.
-pub(crate) async fn start_migrated(host: &MysqlHost, objects: &[SchemaObject]) -> Result<()> {
-    let enabled = objects.iter().filter(|it| {
-        it.kind == "event"
-            && it
+/// Starts the events among `objects` that run on the source, unless they must `stay_paused`. Returns the
+/// statements that start the paused rest.
+pub(crate) async fn start_migrated(
+    host: &MysqlHost,
+    objects: &[SchemaObject],
+    stay_paused: bool,
+) -> Result<Vec<String>> {
+    let is_due = |object: &SchemaObject| {
+        !stay_paused
+            && object
                 .statements
                 .iter()
                 .any(|sql| sql.contains(" PRESERVE ENABLE "))
-    });
-    let names = Vec::from_iter(enabled.map(|it| it.name.to_lowercase()));
-    if names.is_empty() {
-        return Ok(());
+    };
+    let migrated = objects.iter().filter(|object| object.kind == "event");
+    let migrated =
+        BTreeMap::from_iter(migrated.map(|object| (object.name.to_lowercase(), is_due(object))));
+    if migrated.is_empty() {
+        return Ok(Vec::new());
     }
     let mut session = host.open_new(Role::Target, SessionUse::Ddl).await?;
-    let mut events = list(&mut session, host, &BlockScope::default(), STOPPED).await?;
-    events.retain(|it| names.contains(&it.full_name.to_lowercase()));
-    alter(&mut session, &LeaseCheck::always(), &events, "ENABLE")
-        .await?
-        .map_or(Ok(()), Err)
+    let (mut due, mut paused) = (Vec::new(), Vec::new());
+    for event in list(&mut session, host, &BlockScope::default(), STOPPED).await? {
+        match migrated.get(&event.full_name.to_lowercase()) {
+            Some(true) => due.push(event),
+            Some(false) => paused.push(event.alter_sql("ENABLE")),
+            None => {}
+        }
+    }
+    let refused = alter(&mut session, &LeaseCheck::always(), &due, "ENABLE").await?;
+    refused.map_or(Ok(paused), Err)
 }
 
 /// Returns the error of the last event that the server has refused to alter.

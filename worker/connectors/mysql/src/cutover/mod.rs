@@ -766,7 +766,7 @@ impl WriteBlocker for MysqlConnector {
             shard_sequences::round_to_series(&self.host, work, &mut numbers, !scope.has_siblings)
                 .await?;
         }
-        sequences::advance_next_values(&self.host, work, &numbers, scope.has_siblings).await
+        sequences::advance_next_values(&self.host, work, &numbers, scope).await
     }
 
     async fn watch(

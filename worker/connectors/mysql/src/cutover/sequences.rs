@@ -6,9 +6,10 @@ use std::collections::BTreeMap;
 use common::base::id::TableNo;
 use common::base::limits;
 use common::cutover::SequenceValue;
+use common::cutover::block_scope::BlockScope;
 use common::cutover::key_generators::KeyGenerator;
 use common::cutover::named_sequences::{Sequence, SequenceAdvance, SequenceState};
-use common::schema::counters::CounterFloor;
+use common::schema::counters::{CounterFloor, CounterUsers};
 use common::schema::{CanonicalType, Column, ColumnDefault, TableRef, TableSchema};
 use connector_base::{Result, Role, WriteBlockRequest};
 
@@ -16,7 +17,7 @@ use super::flush_engine_logs;
 use super::trigger_ddl::{TriggerStatement, run_with_lock_retries};
 use crate::connection::quote::{database_of, quote_ident, table_name, text_literal};
 use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
-use crate::ddl::auto_increment::advance_by_insert;
+use crate::ddl::auto_increment::{advance_by_insert, advance_to_floors};
 
 /// Maximum number of tables that are queried by name; with more, the whole database is queried. The
 /// server opens every queried table while writes are blocked.
@@ -194,19 +195,35 @@ pub(crate) async fn advance_named(
     Ok(())
 }
 
-/// Moves the target's sequences past the values of their columns.
-pub(crate) async fn advance_past_rows(host: &MysqlHost, tables: &[CounterFloor<'_>]) -> Result<()> {
+/// Implements `Connector::advance_counters`.
+pub(crate) async fn advance_counters(host: &MysqlHost, floors: &[CounterFloor<'_>]) -> Result<()> {
+    let mut session = host.open_new(Role::Target, SessionUse::Ddl).await?;
+    advance_to_floors(&mut session, &host.database, floors).await?;
+    advance_past_rows(&mut session, host, floors).await
+}
+
+/// Moves MariaDB's sequences past the values of their columns, by whole increments.
+async fn advance_past_rows(
+    session: &mut MysqlSession,
+    host: &MysqlHost,
+    floors: &[CounterFloor<'_>],
+) -> Result<()> {
     let mut columns = Vec::new();
-    for &(table, _) in tables {
+    for floor in floors
+        .iter()
+        .filter(|floor| floor.users != CounterUsers::Tenants)
+    {
+        let table = floor.table;
         for column in &table.columns {
-            columns.extend(default_sequence(column).map(|sequence| (table, column, sequence)));
+            let is_read = || table.has_index_on(&column.name) || floor.scans(&column.name);
+            let sequence = default_sequence(column).filter(|_| is_read());
+            columns.extend(sequence.map(|sequence| (table, column, sequence)));
         }
     }
     if columns.is_empty() {
         return Ok(());
     }
-    let mut session = host.open_new(Role::Target, SessionUse::Ddl).await?;
-    let existing = list_sequences(&mut session).await?;
+    let existing = list_sequences(session).await?;
     let existing = Vec::from_iter(existing.iter().map(|name| qualified_name(host, name)));
     for (table, column, written) in columns {
         let local = format!(
@@ -223,16 +240,28 @@ pub(crate) async fn advance_past_rows(host: &MysqlHost, tables: &[CounterFloor<'
         let sql = format!(
             "SELECT IF(s.`increment` < 0, (SELECT MIN(t.{name}) FROM {table} t), \
              (SELECT MAX(t.{name}) FROM {table} t)), s.minimum_value, s.maximum_value, \
-             s.cycle_option FROM {sequence} s"
+             s.cycle_option, s.next_not_cached_value, s.`increment` FROM {sequence} s"
         );
         let row = session
             .query_with_timeout(&sql, limits::DDL_DEADLINE_MS)
             .await?
             .concat();
         let cell = |at: usize| row.get(at)?.as_ref()?.parse::<i128>().ok();
-        if let [Some(last), Some(min), Some(max), Some(0)] = [0, 1, 2, 3].map(cell)
-            && (min..=max).contains(&last)
-        {
+        let [
+            Some(last),
+            Some(min),
+            Some(max),
+            Some(0),
+            Some(base),
+            Some(step),
+        ] = [0, 1, 2, 3, 4, 5].map(cell)
+        else {
+            continue;
+        };
+        // The value of the series whose successor is the first one beyond `last`.
+        let last =
+            last - step.signum() * ((last - base) * step.signum()).rem_euclid(step.abs().max(1));
+        if (min..=max).contains(&last) {
             // SETVAL never moves a sequence backwards.
             session
                 .run(&format!("DO SETVAL({sequence}, {last})"))
@@ -375,7 +404,7 @@ pub(crate) async fn advance_next_values(
     host: &MysqlHost,
     work: &WriteBlockRequest,
     values: &[SequenceValue],
-    has_siblings: bool,
+    scope: &BlockScope,
 ) -> Result<()> {
     let mut session = super::open_session(host, work).await?;
     let counters = values.iter();
@@ -383,7 +412,7 @@ pub(crate) async fn advance_next_values(
     let counters: BTreeMap<TableNo, u64> = counters.collect();
     let behind = lagging_counters(&mut session, host, work, &counters).await?;
     if !behind.is_empty() {
-        if has_siblings {
+        if scope.has_siblings {
             lock_counters(&mut session, host, work).await?;
         }
         work.current.still_ours().await?;
@@ -414,13 +443,30 @@ pub(crate) async fn advance_next_values(
         // crash. This also flushes counters advanced by a worker that failed.
         flush_engine_logs(&mut session).await?;
     }
+    if !scope.keeps_series && !scope.is_shared() {
+        let floors = work
+            .tables
+            .iter()
+            .map(|table| CounterFloor::without_scan(table, None));
+        let floors = Vec::from_iter(floors);
+        advance_past_rows(&mut session, host, &floors).await?;
+    }
+    continue_sequences(&mut session, host, work, values).await
+}
+
+/// Advances MariaDB's sequences to those of `values` that belong to no table.
+async fn continue_sequences(
+    session: &mut MysqlSession,
+    host: &MysqlHost,
+    work: &WriteBlockRequest,
+    values: &[SequenceValue],
+) -> Result<()> {
     let sequences = values.iter().filter(|value| value.table.is_none());
     let sequences: Vec<&SequenceValue> = sequences.collect();
     if sequences.is_empty() {
         return Ok(());
     }
-    let existing = list_sequences(&mut session).await?;
-
+    let existing = list_sequences(session).await?;
     let existing = BTreeMap::from_iter(
         existing
             .iter()

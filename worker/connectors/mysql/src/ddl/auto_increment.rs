@@ -3,11 +3,11 @@
 
 use common::base::limits;
 use common::schema::TableSchema;
-use common::schema::counters::{CounterFloor, LaggingCounter};
+use common::schema::counters::{CounterFloor, CounterUsers, LaggingCounter};
 use connector_base::{Result, Role};
 
 use super::table_lookup::{NEXT_VALUE, look_up};
-use crate::connection::quote::{quote_ident, table_name};
+use crate::connection::quote::{database_of, quote_ident, table_name, text_literal};
 use crate::connection::session::{
     MysqlHost, MysqlSession, SQL_MODE, SQL_MODE_LAX, SessionUse, SqlSession,
 };
@@ -47,16 +47,14 @@ pub(crate) async fn advance_by_insert(
     Ok(())
 }
 
-/// Returns the tables whose counters are below their floors, with the next value and the floor.
+/// Returns the floors that their counters have not reached, with the next and the required value.
 async fn below_floors<'a>(
     session: &mut MysqlSession,
     database: &str,
     floors: &[CounterFloor<'a>],
-) -> Result<Vec<(&'a TableSchema, u64, u64)>> {
-    let floors = floors
-        .iter()
-        .filter_map(|(table, floor)| Some((*table, (*floor)?)));
-    let (tables, floors): (Vec<_>, Vec<_>) = floors.unzip();
+) -> Result<Vec<(CounterFloor<'a>, u64, u64)>> {
+    let floors = Vec::from_iter(floors.iter().filter(|floor| floor.of_table().is_some()));
+    let tables = Vec::from_iter(floors.iter().map(|floor| floor.table));
     if tables.is_empty() {
         return Ok(Vec::new());
     }
@@ -73,14 +71,10 @@ async fn below_floors<'a>(
             .await?;
     }
     let found = look_up(session, database, &tables, NEXT_VALUE).await?;
-    let behind = tables
-        .into_iter()
-        .zip(found)
-        .zip(floors)
-        .filter_map(|((table, found), floor)| {
-            let next = found.first()?.parse().ok()?;
-            (next < floor).then_some((table, next, floor))
-        });
+    let behind = floors.into_iter().zip(found).filter_map(|(floor, found)| {
+        let (next, required) = (found.first()?.parse().ok()?, floor.of_table()?);
+        (next < required).then_some((*floor, next, required))
+    });
     Ok(behind.collect())
 }
 
@@ -93,19 +87,56 @@ pub(crate) async fn find_lagging(
     let behind = below_floors(&mut session, &host.database, floors)
         .await?
         .into_iter();
-    Ok(Vec::from_iter(behind.map(|(table, next, floor)| {
-        LaggingCounter::new(table.full_name(), next.into(), floor.into())
+    Ok(Vec::from_iter(behind.map(|(floor, next, required)| {
+        LaggingCounter::new(floor.table.full_name(), next.into(), required.into())
     })))
 }
 
-/// Advances the counters that are below their floors. A placeholder row would fire the tables' triggers.
-pub(crate) async fn advance_to_floors(host: &MysqlHost, floors: &[CounterFloor<'_>]) -> Result<()> {
-    let mut session = host.open(Role::Target, SessionUse::Ddl).await?;
-    for (table, _, floor) in below_floors(&mut session, &host.database, floors).await? {
-        let name = table_name(&host.database, table);
-        session
-            .run(&format!("ALTER TABLE {name} AUTO_INCREMENT = {floor}"))
-            .await?;
+/// Advances the counters that are below their floors. A table in use gets a placeholder row if possible,
+/// and a table of other tenants is never altered.
+pub(crate) async fn advance_to_floors(
+    session: &mut MysqlSession,
+    database: &str,
+    floors: &[CounterFloor<'_>],
+) -> Result<()> {
+    let (mut behind, mut in_use) = (below_floors(session, database, floors).await?, Vec::new());
+    for (floor, _, required) in &behind {
+        if floor.users != CounterUsers::Nobody
+            && takes_placeholder(session, database, floor.table).await?
+        {
+            in_use.push((floor.table, *required));
+        }
+    }
+    if !in_use.is_empty() {
+        advance_by_insert(session, database, &in_use).await?;
+        behind = below_floors(session, database, floors).await?;
+    }
+    for (floor, _, required) in behind {
+        if floor.users != CounterUsers::Tenants {
+            let name = table_name(database, floor.table);
+            session
+                .run(&format!("ALTER TABLE {name} AUTO_INCREMENT = {required}"))
+                .await?;
+        }
     }
     Ok(())
+}
+
+/// Returns whether a row can be inserted and rolled back without firing an application's trigger.
+async fn takes_placeholder(
+    session: &mut MysqlSession,
+    database: &str,
+    table: &TableSchema,
+) -> Result<bool> {
+    let (database, name) = (
+        text_literal(database_of(database, table)),
+        text_literal(&table.name),
+    );
+    let sql = format!(
+        "SELECT 1 FROM information_schema.tables WHERE table_schema = {database} AND table_name = {name} \
+         AND engine = 'InnoDB' AND NOT EXISTS (SELECT 1 FROM information_schema.triggers WHERE \
+         event_object_schema = {database} AND event_object_table = {name} AND \
+         event_manipulation = 'INSERT' AND LEFT(trigger_name, 7) <> 'sterna_')"
+    );
+    Ok(session.query_value(&sql).await?.is_some())
 }

@@ -6,7 +6,6 @@ use common::schema::TableSchema;
 use connector_base::Result;
 use connector_base::shared::fault_injection;
 
-use super::auto_increment::advance_by_insert;
 use super::leased_session::{MysqlDdlSession, with_table_context};
 use super::sql_builder;
 use super::table_lookup::{self, FOREIGN_KEY_NAMES, INDEX_NAMES, look_up};
@@ -41,30 +40,6 @@ pub(crate) async fn create_indexes(
         }
     }
     alter_tables(ddl, tables, &statements, Fault::IndexMidway).await
-}
-
-/// Like [`create_indexes`], for tables to which applications write. If a constraint rejects the
-/// insert that advances a counter, only a job without filters falls back to `ALTER TABLE`.
-pub(crate) async fn create_shared_indexes(
-    ddl: &mut MysqlDdlSession,
-    database: &str,
-    tables: &[&TableSchema],
-    has_filters: bool,
-) -> Result<()> {
-    let counters = table_lookup::next_auto_increments(&mut ddl.session, database, tables).await?;
-    let (mut behind, mut schemas) = (Vec::new(), Vec::new());
-    for (table, now) in tables.iter().zip(counters) {
-        let wanted = table.auto_increment.filter(|next| *next > now.unwrap_or(1));
-        behind.extend(wanted.map(|next| (*table, next)));
-        schemas.push(TableSchema {
-            auto_increment: wanted.filter(|_| !has_filters),
-            ..TableSchema::clone(table)
-        });
-    }
-    if !behind.is_empty() {
-        advance_by_insert(&mut ddl.session, database, &behind).await?;
-    }
-    create_indexes(ddl, database, &Vec::from_iter(&schemas)).await
 }
 
 /// Adds the tables' missing foreign keys. `foreign_key_checks` is off, because the rows come from

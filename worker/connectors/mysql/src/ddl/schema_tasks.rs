@@ -58,17 +58,12 @@ pub(crate) async fn run_ddl_task(host: &MysqlHost, work: DdlRequest) -> Result<(
             if matches!(work.kind.first_member(), TaskKind::Index { .. }) {
                 Box::pin(restore_engines(&mut ddl, database, &tables, &work.spec)).await?;
             }
-            if work.spec.shares_tables() {
-                indexes_and_keys::create_shared_indexes(
-                    &mut ddl,
-                    database,
-                    &tables,
-                    work.spec.has_filters(),
-                )
-                .await?;
-            } else {
-                indexes_and_keys::create_indexes(&mut ddl, database, &tables).await?;
+            let mut schemas = Vec::from_iter(tables.iter().copied().cloned());
+            for table in schemas.iter_mut().filter(|_| work.spec.shares_tables()) {
+                // `Connector::advance_counters` spares the other writers an ALTER TABLE.
+                table.auto_increment = None;
             }
+            indexes_and_keys::create_indexes(&mut ddl, database, &Vec::from_iter(&schemas)).await?;
         }
         TaskKind::ForeignKeys { .. } if work.spec.reload.is_some() => {
             register_session(&mut ddl, host, &work).await?;

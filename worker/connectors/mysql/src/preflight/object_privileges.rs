@@ -99,7 +99,9 @@ async fn check_database_objects(
     let impact = "with binary logging enabled, creating triggers and functions requires SUPER, and \
          functions must be declared DETERMINISTIC, NO SQL or READS SQL DATA";
     let check = ctx.failed(name, Code::CheckFound, found);
-    Ok(check.means(impact).fix(TRUST_FUNCTION_CREATORS))
+    Ok(check
+        .means(impact)
+        .fix(ctx.hosting.set_global("log_bin_trust_function_creators", 1)))
 }
 
 /// Returns the quoted names of the tables and views that the job creates in selected databases.
@@ -280,7 +282,8 @@ pub(crate) async fn check_lost_definers(ctx: &mut MysqlCheckContext<'_>) -> Resu
                 )
                 .with_note(format!(
                     "triggers and events of {account} would run as {own}, which has server-wide \
-                         privileges: create the definer on the target, or add --grants"
+                         privileges: create the definer on the target or add --grants, and give {own} \
+                         SET USER (MySQL: SET_ANY_DEFINER)"
                 ))
             }));
         }

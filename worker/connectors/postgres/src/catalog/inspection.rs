@@ -120,7 +120,7 @@ async fn inspect_source(
             &mut notes,
         )?;
     }
-    check_unreadable_sequences(session, &found, &excluded, same_engine, &mut notes).await?;
+    check_unreadable_sequences(session, &found, &excluded, spec, &mut notes).await?;
     let mut all = objects::read_objects(session).await?;
     omit_internals(session, &mut all, &mut excluded, &mut notes).await?;
     if spec.target.is_archive() {
@@ -185,14 +185,13 @@ fn merge_partitions(
     objects.collect()
 }
 
-/// Fails if the job needs the value of a sequence that the user cannot read. If `same_engine` is set,
-/// meaning that standalone sequences are migrated, adds a note about the other unreadable
-/// sequences.
+/// Fails if the job needs the value of a sequence that the user cannot read. If standalone sequences
+/// are migrated, adds a note about the other unreadable ones.
 async fn check_unreadable_sequences(
     session: &mut PgSession,
     found: &[CatalogTable],
     excluded: &[u32],
-    same_engine: bool,
+    spec: &JobSpec,
     notes: &mut Notes,
 ) -> Result<()> {
     let mut chosen: BTreeSet<u32> = found.iter().map(|found| found.oid).collect();
@@ -201,10 +200,7 @@ async fn check_unreadable_sequences(
         .await?
         .into_iter();
     let (absent, denied): (Vec<_>, _) = unreadable.partition(|item| item.is_absent);
-    for sequence in absent
-        .iter()
-        .filter(|item| item.is_needed(&chosen, same_engine))
-    {
+    for sequence in absent.iter().filter(|item| item.is_needed(&chosen, spec)) {
         let name = &sequence.name;
         notes.list(
             Item::omitted(
@@ -221,8 +217,8 @@ async fn check_unreadable_sequences(
     }
     let (needed, others): (Vec<_>, _) = denied
         .into_iter()
-        .partition(|item| item.is_needed(&chosen, same_engine));
-    if same_engine && !others.is_empty() {
+        .partition(|item| item.is_needed(&chosen, spec));
+    if spec.target.engine() == Some(Engine::Postgres) && !others.is_empty() {
         let names: Vec<String> = others.into_iter().map(|item| item.name).collect();
         let note = format!(
             "not migrated: value of sequence {}, which the user cannot read and no table of \

@@ -5,6 +5,8 @@
 use std::collections::BTreeSet;
 
 use common::base::error_code::Code;
+use common::schema::Engine;
+use common::spec::job::JobSpec;
 use connector_base::shared::preflight::check_result_builders::format_name_list;
 use connector_base::{Error, Result};
 use serde::Deserialize;
@@ -37,10 +39,17 @@ pub(crate) struct UnreadableSequence {
 }
 
 impl UnreadableSequence {
-    /// Returns whether a job that copies `tables` needs this sequence's value. `same_engine` is true if
-    /// standalone sequences are migrated.
-    pub(crate) fn is_needed(&self, tables: &BTreeSet<u32>, same_engine: bool) -> bool {
-        let others = self.askers.iter().chain(&self.neighbours);
+    /// Returns whether a job for `tables` needs this sequence's value. Only a job within PostgreSQL
+    /// migrates standalone sequences. One that only compares or extends some tables needs just those
+    /// that their defaults use.
+    pub(crate) fn is_needed(&self, tables: &BTreeSet<u32>, spec: &JobSpec) -> bool {
+        let same_engine = spec.target.engine() == Some(Engine::Postgres);
+        let is_whole =
+            spec.include.is_empty() || (spec.purpose.is_migration() && !spec.shares_tables());
+        let others = self
+            .askers
+            .iter()
+            .chain(self.neighbours.iter().filter(|_| is_whole));
         let mut related = self.owner.iter().chain(others.filter(|_| same_engine));
         related.any(|table| tables.contains(table))
     }

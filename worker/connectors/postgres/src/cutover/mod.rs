@@ -31,7 +31,7 @@ use common::cutover::{SequenceValue, WriteBlockMethod};
 use common::plan::preflight_result::{Check, CheckScope};
 use common::schema::{TableRef, TableSchema};
 use connector_base::api::write_block::{
-    BLOCK_TRIGGER_PREFIX, ChildTable, InstalledWriteBlock, WriteBlockListing, parse_table_list,
+    BLOCK_TRIGGER_PREFIX, ChildTable, InstalledWriteBlock, WriteBlockListing,
 };
 use connector_base::shared::fault_injection;
 use connector_base::{
@@ -546,14 +546,10 @@ async fn list_write_blocks(host: &PgEndpoint, role: Role) -> Result<WriteBlockLi
                coalesce(obj_description(p.oid, 'pg_proc'), '') AS table_list FROM \
                pg_catalog.pg_proc p WHERE p.proname ~ '^sterna_gate_'";
     let rows: Vec<WriteBlockRow> = query_as(&mut session, sql).await?;
-    let gates = rows.into_iter().map(|row| InstalledWriteBlock {
-        job: row.job,
-        is_open: row.is_open,
-        tables: [
-            row.tables.unwrap_or_default(),
-            parse_table_list(&row.table_list),
-        ]
-        .concat(),
+    let gates = rows.into_iter().map(|row| {
+        let mut block = InstalledWriteBlock::new(row.job, row.is_open, &row.table_list);
+        block.tables.extend(row.tables.unwrap_or_default());
+        block
     });
     Ok(WriteBlockListing::Known(gates.collect()))
 }
@@ -634,13 +630,13 @@ impl WriteBlocker for Postgres {
     async fn open(&self, work: &WriteBlockRequest) -> Result<()> {
         let mut session = pooled_session(&self.host, work).await?;
         unblock_writes(&mut session, &self.host, work).await?;
-        match schedulers::resume(&mut session).await {
+        match schedulers::resume(&mut session, false).await {
             // Clients wait for this step. The cutover tries again, and reports a warning.
             Err(error) if error.class == ErrorClass::Permanent => {
                 tracing::warn!(%error, "cannot resume the scheduled jobs");
                 Ok(())
             }
-            resumed => resumed,
+            resumed => resumed.map(drop),
         }
     }
 

@@ -15,7 +15,9 @@ use super::table_names_array;
 use crate::catalog::sequence_privileges::IS_READABLE;
 use crate::catalog::table_queries::{USER_SCHEMAS, not_in_extension, query_as};
 use crate::connection::session::{PgEndpoint, PgSession};
-use crate::ddl::sequence_advance::{SequenceMove, continue_at, is_shared, sequence_columns};
+use crate::ddl::sequence_advance::{
+    SequenceMove, advance_lagging, continue_at, is_shared, sequence_columns,
+};
 
 /// Number of sequences read or advanced per round trip.
 pub(super) const SEQUENCES_PER_QUERY: usize = 100;
@@ -143,8 +145,7 @@ fn to_counter_value(sequence: &JobSequence, next: i64) -> SequenceValue {
 /// The origin of the values passed to [`advance_to_values`].
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum ValueOrigin {
-    /// The same sequences on another PostgreSQL server. Their values are used regardless of the
-    /// table contents.
+    /// The same sequences on another PostgreSQL server.
     Sequences,
     /// Like `Sequences`, but the values may also be lower than the current ones.
     Mirror,
@@ -179,12 +180,11 @@ pub(crate) async fn advance_to_values(
         .filter(|column| eligible.contains(column.sequence.as_str()))
     {
         let key = (TableNo(column.table_index), column.column.clone());
-        match by_column.get(&key).copied() {
-            Some(next) if origin != ValueOrigin::Counters => {
-                by_name.entry(column.sequence.as_str()).or_insert(next);
-            }
-            counter => counters.push((column, counter)),
+        let counter = by_column.get(&key).copied();
+        if let Some(next) = counter.filter(|_| origin != ValueOrigin::Counters) {
+            by_name.entry(column.sequence.as_str()).or_insert(next);
         }
+        counters.push((column, counter));
         // A member must not undo the advance of another one.
         if column.cycles && !scope.has_siblings {
             cycling.insert(column.sequence.as_str());
@@ -206,20 +206,21 @@ pub(crate) async fn advance_to_values(
         );
         statements.push(continue_at(name, next.cast_signed().into(), mode));
     }
-    for (column, counter) in counters {
-        if !by_name.contains_key(column.sequence.as_str()) {
-            // Writes are blocked, so the maximum is read only if an index avoids a table scan.
-            statements.extend(column.advance(
-                counter,
-                column.is_indexed,
-                mode(&column.sequence, false),
-            ));
-        }
-    }
     for chunk in statements.chunks(SEQUENCES_PER_QUERY) {
         work.current.still_ours().await?;
         let sql = chunk.join("; ");
         session.run(&sql).await?;
     }
-    Ok(())
+    // Writes are blocked, so the maximum is read only if an index avoids a table scan.
+    let queries = counters.into_iter().filter_map(|(column, counter)| {
+        let sequence = column.sequence.as_str();
+        if !by_name.contains_key(sequence) {
+            return column.lag_query(counter, column.is_indexed);
+        }
+        let has_own_series = column.cycles || mode(sequence, false) == SequenceMove::Shared;
+        column.lag_query(None, column.is_indexed && !has_own_series)
+    });
+    let queries = Vec::from_iter(queries);
+    work.current.still_ours().await?;
+    advance_lagging(&mut session, &queries).await
 }

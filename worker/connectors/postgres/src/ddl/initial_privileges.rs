@@ -273,22 +273,19 @@ impl DdlSession {
         outcome
     }
 
-    /// Enables row-level security on those existing `tables` that have it only on the source.
-    pub(super) async fn secure_existing_tables(
+    /// Returns the statements that enable row-level security on those existing `tables` that have it
+    /// only on the source.
+    pub(super) async fn row_security_statements(
         &mut self,
         tables: &[TablePlan],
-    ) -> Result<(), PgError> {
+    ) -> connector_base::Result<Vec<String>> {
         let secured = tables
             .iter()
             .filter(|table| self.privileges.limits.has_row_security(&table.source));
-        let sql = format!(
-            "SELECT format('ALTER TABLE %s ENABLE ROW LEVEL SECURITY', oid::regclass) FROM \
-             pg_catalog.pg_class WHERE NOT relrowsecurity AND oid = ANY ({})",
-            sql_builder::oid_array(secured.map(|table| &table.target), &self.schema)
-        );
-        let rows = self.session.rows(&sql).await?;
-        self.execute_each(&Vec::from_iter(rows.into_iter().flatten().flatten()))
-            .await
+        let oids = sql_builder::oid_array(secured.map(|table| &table.target), &self.schema);
+        let names = super::truncate::tables_to_secure(&mut self.session, &oids).await?;
+        let enable = |name| format!("ALTER TABLE {name} ENABLE ROW LEVEL SECURITY");
+        Ok(names.into_iter().map(enable).collect())
     }
 
     async fn may_need_changes(&mut self, created: &[Created<'_>]) -> Result<bool, PgError> {

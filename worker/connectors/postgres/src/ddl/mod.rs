@@ -151,8 +151,7 @@ pub(crate) async fn run_ddl_task(
                 }
                 result => result,
             }?;
-            indexes::attach_indexes(&mut ddl, &work.tables).await?;
-            sequences_after_copy::advance_sequences(&mut ddl, &work, tables).await
+            indexes::attach_indexes(&mut ddl, &work.tables).await
         }
         TaskKind::ForeignKeys { .. } => {
             indexed_validation::set_visibility_map(&mut ddl, &work).await?;
@@ -291,8 +290,10 @@ async fn run_create_task(ddl: &mut DdlSession, work: &mut DdlRequest) -> Result<
     match work.spec.target_mode {
         TargetMode::Recreate => drop_existing::drop_for_recreate(ddl, work).await?,
         TargetMode::Truncate => {
-            ddl.secure_existing_tables(&work.tables).await?;
+            let securing = ddl.row_security_statements(&work.tables).await?;
             to_create = truncate_existing(ddl, &work.tables).await?;
+            // The tables stay empty until this task ends, and a failed TRUNCATE must lock nobody out.
+            ddl.execute_each(&securing).await?;
         }
         TargetMode::RequireEmpty | TargetMode::Append => {}
     }

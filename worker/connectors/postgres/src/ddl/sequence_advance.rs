@@ -14,6 +14,7 @@ use serde::Deserialize;
 
 use super::sql_builder::{qualified_name, qualified_table_name, text_array};
 use crate::catalog::sequence_links::default_sequence_sql;
+use crate::catalog::sequence_privileges::IS_READABLE;
 use crate::catalog::table_queries::query_as;
 use crate::connection::quote::{ident, quote_literal};
 use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
@@ -45,8 +46,11 @@ pub(crate) struct SequenceColumn {
     /// Zero-based position of the table in the list given to [`sequence_columns`].
     pub table_index: u32,
     pub column: String,
+    /// Whether an ordered index yields the maximum. Inheritance children may lack that index.
     pub is_indexed: bool,
     pub cycles: bool,
+    /// Whether the account may read and set the sequence.
+    pub can_advance: bool,
     /// The table name, quoted for SQL.
     table: String,
     is_numeric: bool,
@@ -68,10 +72,13 @@ pub(crate) async fn sequence_columns(
          UNION SELECT t.oid, t.no, d.adnum, {} FROM t JOIN pg_attrdef d ON d.adrelid = t.oid) \
          SELECT q.seqrelid::regclass::text AS sequence, link.no - 1 AS table_index, a.attname AS column, \
          link.oid::regclass::text AS table, q.seqincrement AS increment, q.seqcycle AS cycles, \
+         {IS_READABLE} AND has_table_privilege(c.oid, 'UPDATE') AS can_advance, \
          y.typcategory = 'N' AS is_numeric, EXISTS (SELECT FROM pg_index i WHERE i.indrelid = link.oid \
-         AND i.indkey[0] = a.attnum AND i.indpred IS NULL AND i.indisvalid) AS is_indexed, \
+         AND i.indkey[0] = a.attnum AND i.indpred IS NULL AND i.indisvalid \
+         AND pg_index_column_has_property(i.indexrelid, 1, 'orderable')) AND NOT EXISTS (SELECT FROM pg_class r \
+         WHERE r.oid = link.oid AND r.relhassubclass AND r.relkind = 'r') AS is_indexed, \
          CASE WHEN q.seqincrement > 0 THEN least(q.seqmax, w.max) ELSE greatest(q.seqmin, -w.max - 1) END AS last_usable \
-         FROM link JOIN pg_sequence q ON q.seqrelid = link.sequence \
+         FROM link JOIN pg_sequence q ON q.seqrelid = link.sequence JOIN pg_class c ON c.oid = q.seqrelid \
          JOIN pg_attribute a ON a.attrelid = link.oid AND a.attnum = link.attnum JOIN pg_type y ON y.oid = a.atttypid \
          LEFT JOIN (VALUES (2, 32767), (4, 2147483647)) w(bytes, max) ON w.bytes = y.typlen \
          ORDER BY link.no, a.attnum, q.seqrelid",
@@ -104,80 +111,38 @@ pub(crate) fn continue_at(sequence: &str, next: i128, mode: SequenceMove) -> Str
 }
 
 impl SequenceColumn {
-    /// Returns SQL that advances the sequence to at least `counter`, the source's ascending
-    /// counter, and, if `scan_rows` is set, past the column's values. Returns `None` if neither
-    /// bound is available.
-    pub(crate) fn advance(
-        &self,
-        counter: Option<u64>,
-        scan_rows: bool,
-        mode: SequenceMove,
-    ) -> Option<String> {
-        let (distance, increment) = (self.distance(counter, scan_rows)?, self.increment);
-        let step = increment.unsigned_abs();
-        let next = format!("s.next + div({distance} + {step} - 1, {step}) * ({increment})");
-        Some(set_next(&self.sequence, &next, mode))
-    }
-
-    /// Returns an SQL expression for the amount by which `s.next` lags behind the bounds of [`Self::advance`].
-    fn distance(&self, counter: Option<u64>, scan_rows: bool) -> Option<String> {
+    /// Returns the query for [`read_lags`]. The sequence must reach `counter`, the source's ascending
+    /// counter, and, if `scan_rows` is set, pass the column's values. Returns `None` without either bound.
+    pub(crate) fn lag_query(&self, counter: Option<u64>, scan_rows: bool) -> Option<String> {
         let (increment, last) = (i128::from(self.increment), i128::from(self.last_usable));
         let counter = counter.filter(|next| increment > 0 && i128::from(*next) <= last);
-        let mut distances = Vec::from_iter(counter.map(|next| format!("{next} - s.next")));
+        let mut bounds = Vec::from_iter(counter.map(|next| next.to_string()));
+        let (column, table, limit) = (ident(&self.column), &self.table, last - increment);
         if scan_rows && self.is_numeric {
-            let (column, table, limit) = (ident(&self.column), &self.table, last - increment);
-            distances.push(if increment > 0 {
-                format!("(SELECT floor(max({column})::numeric) + 1 FROM {table} WHERE {column} <= {limit}) - s.next")
+            bounds.push(if increment > 0 {
+                format!("(SELECT floor(max({column})::numeric) + 1 FROM {table} WHERE {column} <= {limit})")
             } else {
-                format!("s.next - (SELECT ceil(min({column})::numeric) - 1 FROM {table} WHERE {column} >= {limit})")
+                format!("(SELECT ceil(min({column})::numeric) - 1 FROM {table} WHERE {column} >= {limit})")
             });
         }
-        (!distances.is_empty()).then(|| format!("greatest(0, {})", distances.join(", ")))
+        // The statement takes its snapshot before it reads the sequence, so concurrent inserts cause no lag.
+        (!bounds.is_empty()).then(|| {
+            format!(
+                "SELECT {}::text, s.next::text, {}(s.next, {})::text FROM (SELECT is_called, \
+                 last_value::numeric + is_called::int * ({increment})::numeric AS next FROM {}) s",
+                quote_literal(&self.sequence),
+                if increment > 0 { "greatest" } else { "least" },
+                bounds.join(", "),
+                self.sequence
+            )
+        })
     }
 }
 
-/// Returns the sequence-backed columns of the tables, each with its floor. A cycling sequence has no
-/// order to keep.
-async fn columns_with_floors(
-    session: &mut PgSession,
-    host: &PgEndpoint,
-    floors: &[CounterFloor<'_>],
-) -> Result<Vec<(SequenceColumn, Option<u64>)>> {
-    let names = floors
-        .iter()
-        .map(|(table, _)| qualified_table_name(table, &host.schema));
-    let columns = sequence_columns(session, &text_array(&Vec::from_iter(names))).await?;
-    let with_floor = |column: SequenceColumn| {
-        let (table, floor) = floors.get(column.table_index as usize)?;
-        let is_counted = table
-            .counter_column()
-            .is_some_and(|first| first.name == column.column);
-        (!column.cycles).then(|| (column, floor.filter(|_| is_counted)))
-    };
-    Ok(columns.into_iter().filter_map(with_floor).collect())
-}
-
-/// Implements `Connector::lagging_counters`.
-pub(crate) async fn find_lagging(
-    host: &PgEndpoint,
-    floors: &[CounterFloor<'_>],
-) -> Result<Vec<LaggingCounter>> {
-    let mut session = host.open(Role::Target, PgPurpose::Read).await?;
-    session.set_search_path(&[&host.schema]).await?;
-    let columns = columns_with_floors(&mut session, host, floors).await?;
-    let queries = Vec::from_iter(columns.iter().filter_map(|(column, floor)| {
-        let SequenceColumn { sequence, increment, .. } = column;
-        // The statement takes its snapshot before it reads the sequence, so concurrent inserts cause no lag.
-        Some(format!(
-            "SELECT {}::text, s.next::text, (s.next + {} * ({}))::text FROM (SELECT last_value::numeric + \
-             is_called::int * ({increment})::numeric AS next FROM {sequence}) s",
-            quote_literal(sequence),
-            column.distance(*floor, true)?,
-            increment.signum()
-        ))
-    }));
+/// Runs the `queries` of [`SequenceColumn::lag_query`], and returns the sequences that are behind.
+async fn read_lags(session: &mut PgSession, queries: &[String]) -> Result<Vec<LaggingCounter>> {
     let mut lagging = Vec::new();
-    if !queries.is_empty() {
+    for queries in queries.chunks(limits::BATCH_TABLES_MAX) {
         // A column may have no index.
         for row in session
             .rows_within(&queries.join("; "), limits::DDL_DEADLINE_MS)
@@ -197,21 +162,62 @@ pub(crate) async fn find_lagging(
     Ok(lagging)
 }
 
-/// Implements `Connector::advance_counters`. Applications may be using the sequences.
+/// Advances the sequences that `queries` find to be behind. Applications may be using them.
+pub(crate) async fn advance_lagging(session: &mut PgSession, queries: &[String]) -> Result<()> {
+    for lagging in read_lags(session, queries)
+        .await?
+        .chunks(limits::BATCH_TABLES_MAX)
+    {
+        let advance =
+            |lag: &LaggingCounter| set_next(&lag.name, &lag.required, SequenceMove::Shared);
+        let sql = Vec::from_iter(lagging.iter().map(advance)).join("; ");
+        session.run_within(&sql, limits::DDL_DEADLINE_MS).await?;
+    }
+    Ok(())
+}
+
+/// Returns the queries of the tables' sequence-backed columns for [`read_lags`].
+async fn floor_queries(
+    session: &mut PgSession,
+    host: &PgEndpoint,
+    floors: &[CounterFloor<'_>],
+) -> Result<Vec<String>> {
+    let names = floors
+        .iter()
+        .map(|floor| qualified_table_name(floor.table, &host.schema));
+    let columns = sequence_columns(session, &text_array(&Vec::from_iter(names))).await?;
+    let with_query = |column: SequenceColumn| {
+        let floor = floors.get(column.table_index as usize)?;
+        let scans = !column.cycles && (column.is_indexed || floor.scans(&column.column));
+        let mut query = column.lag_query(floor.of_column(&column.column), scans)?;
+        if column.cycles {
+            // A cycle has no order to keep, so the floor is only its starting point.
+            query.push_str(" WHERE NOT s.is_called");
+        }
+        Some(query)
+    };
+    Ok(columns.into_iter().filter_map(with_query).collect())
+}
+
+/// Implements `Connector::lagging_counters`.
+pub(crate) async fn find_lagging(
+    host: &PgEndpoint,
+    floors: &[CounterFloor<'_>],
+) -> Result<Vec<LaggingCounter>> {
+    let mut session = host.open(Role::Target, PgPurpose::Read).await?;
+    session.set_search_path(&[&host.schema]).await?;
+    let queries = floor_queries(&mut session, host, floors).await?;
+    read_lags(&mut session, &queries).await
+}
+
+/// Implements `Connector::advance_counters`.
 pub(crate) async fn advance_to_floors(
     host: &PgEndpoint,
     floors: &[CounterFloor<'_>],
 ) -> Result<()> {
     let mut session = host.open(Role::Target, PgPurpose::Ddl).await?;
-    let columns = columns_with_floors(&mut session, host, floors).await?;
-    let statements = columns
-        .iter()
-        .filter_map(|(column, floor)| column.advance(*floor, true, SequenceMove::Shared));
-    let sql = Vec::from_iter(statements).join("; ");
-    if !sql.is_empty() {
-        session.run_within(&sql, limits::DDL_DEADLINE_MS).await?;
-    }
-    Ok(())
+    let queries = floor_queries(&mut session, host, floors).await?;
+    advance_lagging(&mut session, &queries).await
 }
 
 /// Implements `Connector::sequence_states`.
@@ -296,7 +302,7 @@ fn named_advance_sql(advance: &SequenceAdvance, schema: &str) -> String {
     set_next(&qualified_name(&advance.name, schema), &next, mode)
 }
 
-/// Returns two statements that lock the sequence and set its next value; they must run in one
+/// Returns statements that lock the sequence and set its next value; they must run in one
 /// transaction. `next` may refer to `s.next`, the current next value.
 fn set_next(sequence: &str, next: &str, mode: SequenceMove) -> String {
     let oid = format!("{}::regclass", quote_literal(sequence));
@@ -308,8 +314,9 @@ fn set_next(sequence: &str, next: &str, mode: SequenceMove) -> String {
     );
     if mode == SequenceMove::Shared {
         let aligned = "(s.next + d.steps * q.seqincrement)";
+        // `nextval` would return values from the session's cache without moving the sequence.
         return format!(
-            "{lock}; SELECT CASE WHEN s.is_called AND d.steps <= {NEXTVAL_CALLS_MAX} THEN (SELECT \
+            "{lock}; DISCARD SEQUENCES; SELECT CASE WHEN s.is_called AND d.steps <= {NEXTVAL_CALLS_MAX} THEN (SELECT \
              max(pg_catalog.nextval({oid})) FROM pg_catalog.generate_series(1, d.steps::int)) ELSE \
              pg_catalog.setval({oid}, {aligned}::int8, false) END {from}, \
              LATERAL (SELECT ceil((v.next - s.next) / q.seqincrement) AS steps) d \

@@ -5,15 +5,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use common::base::error_code::Code;
-use common::plan::TablePlan;
-use common::schema::{SchemaObject, TableSchema};
+use common::schema::SchemaObject;
 use common::spec::job::{FollowMode, TargetMode};
 use connector_base::{DdlRequest, Error, Result};
 use serde::Deserialize;
 
-use super::sequence_advance::{
-    SequenceColumn, SequenceMove, continue_at, is_shared, sequence_columns,
-};
+use super::sequence_advance::{SequenceMove, continue_at, is_shared, sequence_columns};
 use super::{DdlSession, sql_builder};
 use crate::catalog::table_queries::{USER_SCHEMAS, not_in_extension, query_as};
 use crate::connection::quote::quote_literal;
@@ -57,16 +54,24 @@ pub(crate) async fn with_safe_sequence_values(
         sequence_of(object)
             .is_none_or(|sequence| sequence.is_own != Some(false) || sequence.is_asked)
     });
-    let (shared, mut columns) = (shared_tables(work, &work.tables), Vec::new());
+    let (shared, mut columns) = (shared_tables(work), Vec::new());
     if !shared.is_empty() {
-        columns = read_job_columns(ddl, work).await?;
+        let names = work
+            .tables
+            .iter()
+            .map(|plan| sql_builder::qualified_table_name(&plan.target, &ddl.schema));
+        let names = sql_builder::text_array(&Vec::from_iter(names));
+        columns = sequence_columns(&mut ddl.session, &names).await?;
     }
     let appends = work.spec.target_mode == TargetMode::Append;
     for object in &mut objects {
         let Some(sequence) = sequence_of(object) else {
             continue;
         };
-        let mode = forward_move(&sequence.name, &columns, &shared);
+        let mode = match is_shared(&sequence.name, &columns, &shared) {
+            true => SequenceMove::Shared,
+            false => SequenceMove::Forward,
+        };
         let is_forward_only = appends
             || mode == SequenceMove::Shared
             || sequence.serves_others
@@ -92,30 +97,13 @@ pub(crate) async fn with_safe_sequence_values(
 
 /// Returns the positions of the tables that a live job merges or filters, which stay in use on both
 /// sides.
-fn shared_tables<'a>(
-    work: &DdlRequest,
-    tables: impl IntoIterator<Item = &'a TablePlan>,
-) -> BTreeSet<u32> {
+fn shared_tables(work: &DdlRequest) -> BTreeSet<u32> {
     let spec = &work.spec;
     let is_live = spec.follow == FollowMode::Live && spec.reload.is_none();
     let shared = (0u32..)
-        .zip(tables)
+        .zip(&work.tables)
         .filter(|(_, plan)| is_live && (spec.shares_tables() || plan.has_filter()));
     shared.map(|(at, _)| at).collect()
-}
-
-fn forward_move(name: &str, columns: &[SequenceColumn], shared: &BTreeSet<u32>) -> SequenceMove {
-    if is_shared(name, columns, shared) {
-        SequenceMove::Shared
-    } else {
-        SequenceMove::Forward
-    }
-}
-
-async fn read_job_columns(ddl: &mut DdlSession, work: &DdlRequest) -> Result<Vec<SequenceColumn>> {
-    let name = |plan: &TablePlan| sql_builder::qualified_table_name(&plan.target, &ddl.schema);
-    let names = sql_builder::text_array(&Vec::from_iter(work.tables.iter().map(name)));
-    sequence_columns(&mut ddl.session, &names).await
 }
 
 /// Reads all target sequences, keyed by name. `tables` is an SQL array of the OIDs of the job's
@@ -161,69 +149,4 @@ fn safe_setval(sequence: &TargetSequence, setval: &str, mode: SequenceMove) -> O
          is_called THEN {step} ELSE 0 END {behind} {next}",
         quote_literal(name)
     ))
-}
-
-/// Advances the sequences used by the tables' columns, except those whose values are set by the
-/// plan's schema objects.
-pub(super) async fn advance_sequences(
-    ddl: &mut DdlSession,
-    work: &DdlRequest,
-    tables: &[TablePlan],
-) -> Result<()> {
-    let (mut due, mut names) = (Vec::new(), Vec::new());
-    for plan in tables {
-        let is_left_to_objects =
-            sql_builder::uses_native_ddl(plan) && !has_exact_counter(ddl, work, plan);
-        let has_counter = first_counter(&plan.target).is_some();
-        if !work.spec.makes_tables() || (has_counter && !is_left_to_objects) {
-            due.push(plan);
-            names.push(sql_builder::qualified_table_name(&plan.target, &ddl.schema));
-        }
-    }
-    if due.is_empty() {
-        return Ok(());
-    }
-    let mut statements = Vec::new();
-    let columns = sequence_columns(&mut ddl.session, &sql_builder::text_array(&names)).await?;
-    let shared = shared_tables(work, due.iter().copied());
-    for column in &columns {
-        let mode = forward_move(&column.sequence, &columns, &shared);
-        let plan = due.get(column.table_index as usize);
-        statements.extend(plan.and_then(|plan| advance_sql(ddl, work, plan, column, mode)));
-    }
-    Ok(ddl.execute_each(&statements).await?)
-}
-
-fn first_counter(table: &TableSchema) -> Option<usize> {
-    { table.columns.iter() }.position(|column| column.auto_increment)
-}
-
-/// The counter of a live job was just read, and the source may have renamed its sequence since
-/// planning.
-fn has_exact_counter(ddl: &DdlSession, work: &DdlRequest, plan: &TablePlan) -> bool {
-    let is_live = work.spec.follow == FollowMode::Live && work.spec.reload.is_none();
-    is_live && ddl.same_engine && first_counter(plan.rows()).is_some()
-}
-
-fn advance_sql(
-    ddl: &DdlSession,
-    work: &DdlRequest,
-    plan: &TablePlan,
-    column: &SequenceColumn,
-    mode: SequenceMove,
-) -> Option<String> {
-    let table = &plan.target;
-    let counted = first_counter(table)
-        .or(first_counter(plan.rows()))
-        .and_then(|position| table.columns.get(position));
-    let is_counted = counted.is_some_and(|counted| counted.name == column.column);
-    let carries = |object: &SchemaObject| object.name == column.sequence && object.is_value();
-    let (is_native, is_own) = (sql_builder::uses_native_ddl(plan), work.spec.makes_tables());
-    match table.auto_increment.filter(|_| is_counted) {
-        Some(next) if has_exact_counter(ddl, work, plan) => {
-            Some(continue_at(&column.sequence, next.into(), mode))
-        }
-        _ if is_native && (is_own || work.objects.iter().any(carries)) => None,
-        counter => column.advance(counter, true, mode),
-    }
 }

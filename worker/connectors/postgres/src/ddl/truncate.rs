@@ -85,6 +85,27 @@ pub(crate) async fn ensure_referencing_tables_empty(
     find_referencing_tables(session, all).await.map(drop)
 }
 
+/// Returns the names of the tables that lack row-level security, among an SQL array of OIDs. Fails if
+/// the role may not enable it.
+pub(crate) async fn tables_to_secure(session: &mut PgSession, oids: &str) -> Result<Vec<String>> {
+    let sql = format!(
+        "SELECT oid::regclass::text, CASE WHEN NOT pg_has_role(relowner, 'USAGE') THEN format('ALTER TABLE %s OWNER TO %I', \
+         oid::regclass, current_user) END FROM pg_catalog.pg_class WHERE NOT relrowsecurity AND oid = ANY ({oids})"
+    );
+    let mut names = Vec::new();
+    for row in session.rows(&sql).await? {
+        if let [Some(name), Some(fix)] = row.as_slice() {
+            let what =
+                format!("only the owner of {name} can enable the source's row-level security");
+            let mut error = Error::permanent(Code::Privileges, what);
+            error.failure.fixes.push(fix.clone());
+            return Err(error);
+        }
+        names.extend(row.into_iter().flatten());
+    }
+    Ok(names)
+}
+
 struct ReferencingTable {
     name: String,
     /// True for a partitioned table. Its partitions hold the rows and are listed separately.

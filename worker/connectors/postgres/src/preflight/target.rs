@@ -1,17 +1,22 @@
 //! Preflight checks of the target: write access, existing tables and objects, two-phase commit,
 //! concurrent writers, durability and disk usage.
 
+use std::collections::BTreeSet;
+
 use common::base::error_code::Code;
 use common::cdc::FollowMode;
 use common::plan::naming;
 use common::plan::preflight_result::Check;
+use common::schema::access_limits::AccessLimits;
 use common::spec::job::{JobPurpose, TargetMode};
 use connector_base::shared::preflight::check_result_builders::{format_name_list, with_fixes};
 use connector_base::{Error, Result};
 
 use super::check_context::PostgresChecker;
 use super::{case_insensitive, schema_objects, schema_privileges, target_triggers};
+use crate::connection::managed_services::Activation;
 use crate::connection::quote::ident;
+use crate::ddl::sequence_advance::sequence_columns;
 use crate::ddl::{drop_existing, sql_builder, truncate};
 
 /// Number of concurrent prepared transactions that a job with a few workers needs.
@@ -114,10 +119,11 @@ async fn check_writable(checker: &mut PostgresChecker<'_>) -> Result<Check> {
         .flatten()
         .collect();
     if own.is_empty() {
-        fixes.extend([
-            "ALTER SYSTEM SET default_transaction_read_only = off".to_owned(),
-            "SELECT pg_reload_conf()".to_owned(),
-        ])
+        fixes.extend(
+            checker
+                .hosting
+                .set_and_reload("default_transaction_read_only", "off"),
+        )
     } else {
         fixes.extend(own)
     }
@@ -145,6 +151,9 @@ async fn check_existing_tables(checker: &mut PostgresChecker<'_>) -> Result<Chec
     );
     let rows = checker.query_rows(&sql).await?;
     if rows.is_empty() {
+        if let Some(refusal) = check_counters_and_row_security(checker, name, &list).await? {
+            return Ok(refusal);
+        }
         return Ok(checker.passed(
             name,
             format!("the user has the privileges to {action} the existing tables"),
@@ -171,6 +180,55 @@ async fn check_existing_tables(checker: &mut PostgresChecker<'_>) -> Result<Chec
         .failed(name, Code::Privileges, found)
         .means("the job needs these privileges on each of the listed tables");
     Ok(with_fixes(check, fixes))
+}
+
+/// Fails if the job cannot advance the sequences of the existing tables, or give a truncated table the
+/// source's row-level security. `list` is an SQL array of the tables' names.
+async fn check_counters_and_row_security(
+    checker: &mut PostgresChecker<'_>,
+    name: &str,
+    list: &str,
+) -> Result<Option<Check>> {
+    let (request, spec) = (checker.request, &checker.request.spec);
+    let is_repair = !spec.purpose.is_migration() && !spec.has_filters();
+    if !request.fills() || !(is_repair || spec.loads_live_database()) {
+        return Ok(None);
+    }
+    if spec.is_destructive() {
+        let limits = AccessLimits::default().with_row_security(&request.objects, spec);
+        let secured = request
+            .tables
+            .iter()
+            .filter(|table| limits.has_row_security(table));
+        let oids = sql_builder::oid_array(secured, &checker.host.schema);
+        match truncate::tables_to_secure(&mut checker.session, &oids).await {
+            Err(Error { failure, .. }) if failure.code == Code::Privileges => {
+                let check = checker.failed(name, failure.code, failure.what);
+                let check = check.means("the table's users would see all copied rows");
+                return Ok(Some(with_fixes(check, failure.fixes)));
+            }
+            found => drop(found?),
+        }
+    }
+    let columns = sequence_columns(&mut checker.session, list)
+        .await?
+        .into_iter();
+    let denied = columns.filter(|column| !column.can_advance);
+    let denied = Vec::from_iter(BTreeSet::from_iter(denied.map(|column| column.sequence)));
+    let user = ident(&checker.host.options.user);
+    Ok((!denied.is_empty()).then(|| {
+        let found = format!(
+            "role {user} may not advance sequence {}",
+            format_name_list(&denied)
+        );
+        checker
+            .failed(name, Code::Privileges, found)
+            .means("the sequence could generate keys that the copied rows have")
+            .fix(format!(
+                "GRANT SELECT, UPDATE ON SEQUENCE {} TO {user}",
+                denied.join(", ")
+            ))
+    }))
 }
 
 /// Checks for objects outside the job that prevent its tables from being dropped or truncated.
@@ -328,9 +386,11 @@ async fn check_two_phase(checker: &mut PostgresChecker<'_>) -> Result<Check> {
     Ok(checker
         .warning(name, Code::CheckFound, found)
         .means(impact)
-        .fix(format!(
-            "ALTER SYSTEM SET max_prepared_transactions = {more}; -- then restart the server"
-        )))
+        .fix(
+            checker
+                .hosting
+                .set_parameter("max_prepared_transactions", more, Activation::Restart),
+        ))
 }
 
 const WRITERS_QUERY: &str = "SELECT a.pid::text, coalesce(a.usename::text, ''), \
@@ -388,8 +448,7 @@ async fn check_durability(checker: &mut PostgresChecker<'_>) -> Result<Check> {
     }
     let fixes = off
         .iter()
-        .map(|setting| format!("ALTER SYSTEM SET {setting} = on"))
-        .chain(["SELECT pg_reload_conf()".to_owned()]);
+        .flat_map(|setting| checker.hosting.set_and_reload(setting, "on"));
     let check = checker
         .warning(
             name,

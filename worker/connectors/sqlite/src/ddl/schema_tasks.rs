@@ -20,7 +20,6 @@ use connector_base::{DdlRequest, Error, Result};
 use super::column_and_key_clauses::{column_clause, foreign_key_clause};
 use super::source_clauses::{KeyKind, SourceClauses};
 use crate::catalog::inspection::{AUTO_INDEX_PREFIX, read_create_statements, read_indexes};
-use crate::catalog::rowid::is_hidden_rowid;
 use crate::catalog::schema_objects;
 use crate::connection::session::{SqliteSession, args, bind, quote};
 use crate::load::metadata_tables::{self, run_leased};
@@ -385,7 +384,7 @@ async fn object_type(session: &mut SqliteSession, name: &str) -> Result<Option<S
 /// Checks that an existing table can receive the rows: it must have their columns and require no
 /// others. Suppresses its triggers.
 async fn check_existing_table(session: &mut SqliteSession, table: &TableSchema) -> Result<()> {
-    let mut missing = Vec::from_iter(table.copied_columns().filter(|it| !is_hidden_rowid(it)));
+    let mut missing = Vec::from_iter(table.copied_columns().filter(|column| !column.is_implicit));
     let sql = "SELECT name FROM pragma_table_xinfo(?)";
     for row in session.query(sql, args([&table.name])).await? {
         let name = crate::connection::session::cell::<String>(&row, 0)?;
@@ -405,7 +404,7 @@ async fn check_existing_table(session: &mut SqliteSession, table: &TableSchema) 
     }
     let mut expected: Vec<String> = table
         .copied_columns()
-        .filter(|column| !is_hidden_rowid(column))
+        .filter(|column| !column.is_implicit)
         .map(|column| column.name.to_ascii_lowercase())
         .collect();
     existing.sort();
@@ -590,7 +589,8 @@ pub(crate) async fn advance_to_floors(
     session: &mut SqliteSession,
     floors: &[CounterFloor<'_>],
 ) -> Result<()> {
-    for &(table, floor) in floors {
+    for floor in floors {
+        let (table, floor) = (floor.table, floor.of_table());
         let next = crate::catalog::inspection::next_autoincrement(session, &table.name).await?;
         if floor > next.or(Some(1)) {
             let counted = TableSchema {

@@ -2,6 +2,7 @@
 //! catalog inspection and unusable targets.
 
 use common::base::error_code::{Code, ErrorClass};
+use common::schema::counters::CounterFloor;
 use common::schema::{CanonicalType, CellForm, ColumnDefault, PartitionRole};
 use common::spec::job::{JobSpec, TargetMode};
 use connector_base::{Connector, Role};
@@ -146,6 +147,15 @@ async fn tables_of_another_engine_get_identities_checks_and_next_values() {
         "INSERT INTO p (id, m) VALUES (40, 'sad'); INSERT INTO c VALUES (1, 40, 'x')",
     );
     job.finish(1).await.expect("finished");
+    let floors = job
+        .plan
+        .tables
+        .iter()
+        .map(|table| CounterFloor::without_scan(&table.target, Some(5)));
+    job.target
+        .advance_counters(&Vec::from_iter(floors))
+        .await
+        .expect("advanced");
     assert_eq!(
         server.sql("t", "INSERT INTO p DEFAULT VALUES RETURNING id, m"),
         "41|ok"

@@ -197,24 +197,16 @@ pub(super) fn resume_trial(table: &ConfigTable) -> String {
     })
 }
 
-/// Resumes the jobs that Sterna has paused.
-pub(crate) async fn resume(session: &mut PgSession) -> Result<()> {
-    resume_except(session, None).await
-}
-
-/// Resumes pg_partman's partition sets, whose maintenance runs only if something else calls it.
-pub(crate) async fn resume_passive(session: &mut PgSession) -> Result<()> {
-    resume_except(session, Some(CRON_JOBS)).await
-}
-
-async fn resume_except(session: &mut PgSession, skipped_table: Option<&str>) -> Result<()> {
+/// Resumes the jobs that Sterna has paused. With `only_passive`, these are only pg_partman's partition
+/// sets, whose maintenance runs only if something else calls it. Returns the statements that start the rest.
+pub(crate) async fn resume(session: &mut PgSession, only_passive: bool) -> Result<Vec<String>> {
     let any = "SELECT 1::text FROM pg_extension WHERE extname IN ('pg_cron', 'pg_partman') LIMIT 1";
     if session.scalar(any).await?.is_none() {
-        return Ok(());
+        return Ok(Vec::new());
     }
+    let mut paused = Vec::new();
     for table in extension_tables::read(session).await? {
-        let is_due = table.is_readable && skipped_table != Some(table.name.as_str());
-        let Some(switch) = Switch::find(&table).filter(|_| is_due) else {
+        let Some(switch) = Switch::find(&table).filter(|_| table.is_readable) else {
             continue;
         };
         let Switch {
@@ -224,16 +216,21 @@ async fn resume_except(session: &mut PgSession, skipped_table: Option<&str>) -> 
             is_local,
             ..
         } = switch;
+        let rows = format!("{} AND {is_local}", switch.is_paused());
+        if only_passive && table.name == CRON_JOBS {
+            let sql = format!(
+                "SELECT format('SELECT cron.alter_job(%s, active := true)%s', jobid, \
+                 ' /* ' || translate(to_jsonb(t) ->> 'jobname', '*', '_') || ' */') \
+                 FROM {} t WHERE {rows} ORDER BY jobid",
+                table.relation
+            );
+            paused.extend(session.rows(&sql).await?.into_iter().flatten().flatten());
+            continue;
+        }
         let set = format!("{column} = {on}, {marked} = {}", switch.unmarked());
-        update(
-            session,
-            &table,
-            &set,
-            &format!("{} AND {is_local}", switch.is_paused()),
-        )
-        .await?;
+        update(session, &table, &set, &rows).await?;
     }
-    Ok(())
+    Ok(paused)
 }
 
 /// Needs the UPDATE privilege only if a row matches.
