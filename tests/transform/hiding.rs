@@ -82,6 +82,27 @@ async fn a_partition_or_a_filter_of_a_child_does_not_open_a_way_around_a_rule() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_mask_detaches_an_inheritance_child_only_with_acceptance() {
+    const MASK: &str =
+        "table=[{ name = 'note', column = [{ name = 'body', mask = { redact = 'x' } }] }]";
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
+    let source = lab.database(Kind::Postgres, "detached").await;
+    let target = lab.database(Kind::Postgres, "detached_copy").await;
+    let schema = "CREATE TABLE note (id int, body text); CREATE TABLE old_note () INHERITS (note)";
+    source.exec(&[schema]).await;
+    let (copy, flag) = (
+        || lab.clone(&source, &target, &["--set", MASK]),
+        "changed-results:old_note",
+    );
+    let refused = copy().run().await;
+    assert!(
+        refused.code == 8 && refused.stderr.contains(flag),
+        "{refused}"
+    );
+    copy().args(&["--accept", flag]).ok().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_excluded_table_partition_that_appears_during_cdc_stops_the_job() {
     const CREATED: &str = "CREATE TABLE secret PARTITION OF visit FOR VALUES IN (2);
         INSERT INTO visit VALUES (2)";
@@ -145,5 +166,23 @@ async fn the_next_backup_needs_a_rule_for_each_new_column_of_a_masked_table() {
         );
     }
     let named = ", { name = 'age' }, { name = 'copy', drop = true }";
-    backup(named, &[]).ok().await;
+    backup(named, &["--keep-log"]).ok().await;
+    for (change, word) in [
+        ("ALTER TABLE person RENAME TO former", "ST2010"),
+        (
+            "CREATE TABLE person (LIKE former INCLUDING ALL)",
+            "unknown-effect:former",
+        ),
+    ] {
+        source.exec(&[change]).await;
+        let refused = backup(named, &[]).run().await;
+        assert!(refused.stderr.contains(word), "{refused}");
+        let refused = backup(named, &incremental).run().await;
+        assert_ne!(refused.code, 0, "{refused}");
+    }
+    let mut search = std::process::Command::new("grep");
+    let found = search
+        .args(["-rq", "secret", &lab.dir.file("archive")])
+        .status();
+    assert_eq!(found.expect("grep runs").code(), Some(1));
 }

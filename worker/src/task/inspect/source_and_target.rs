@@ -43,7 +43,7 @@ use crate::stored_tables::{inspect_target_fully, mapped_definitions};
 use crate::task::copy::transforming_reader;
 use crate::task::schema::{extension_data, named_sequences};
 use crate::task::verify::repair::cdc_route;
-use connector_archive::backup::new_columns;
+use connector_archive::backup::hidden_data;
 use connector_archive::incremental::parent_validation;
 
 pub(crate) async fn run(ctx: &TaskContext, slots: u32) -> Result<TaskResult> {
@@ -72,12 +72,11 @@ pub(crate) async fn run(ctx: &TaskContext, slots: u32) -> Result<TaskResult> {
         return upload(ctx, catalog).await;
     }
     let mut checks = Box::pin(group::require_checks(ctx)).await?;
-    let group_hazards = hazard_notes::from_checks(&checks);
     Box::pin(create_missing_database(ctx, &*source)).await?;
     let mut catalog =
         Box::pin(inspect_and_check(ctx, (source, target), slots, &mut checks)).await?;
     preflight::record_items(&checks, &mut catalog);
-    catalog.findings.hazards.extend(group_hazards);
+    catalog.findings.hazards = hazard_notes::from_checks(&checks);
     catalog.notes.extend(preflight::warning_notes(&checks));
     Box::pin(group::record_unrelated_databases(ctx, &mut catalog)).await?;
     create_objects::note_paused_jobs(spec, &mut catalog);
@@ -121,15 +120,13 @@ async fn inspect_and_check(
         return Err(Error::refused(failure));
     }
     Box::pin(lineage::check_new_job(ctx, &seen.tables)).await?;
-    let tables = (seen.at_source.facts.engine, &seen.tables[..]);
-    let naming =
-        new_columns::ensure_named(spec, &seen.inherited_rules, tables, &ctx.shared.secrets);
-    Box::pin(naming).await?;
+    let (tables, inherited) = (&seen.tables, &seen.inherited_rules);
+    let (rules, secrets) = ((spec, &inherited[..]), &ctx.shared.secrets);
+    let hiding = hidden_data::ensure_hidden(rules, (&*source, tables), secrets);
+    Box::pin(hiding).await?;
     Box::pin(cdc_route::ensure_no_unknown_job(ctx)).await?;
     Box::pin(added_tables::ensure_absent_from_target(
-        ctx,
-        &*target,
-        &seen.tables,
+        ctx, &*target, tables, inherited,
     ))
     .await?;
     if spec.reverse.is_some() {
@@ -145,14 +142,13 @@ async fn inspect_and_check(
         backup_base::retain_unchanged(&mut seen.tables, base, spec, seen.at_source.facts.engine);
     }
     let checking = Box::pin(seen.require_checks(&*source, &*target, spec));
-    let ((checks, hazards), sampled) = try_join_prioritized(
+    let (checks, sampled) = try_join_prioritized(
         checking,
         Box::pin(seen.sample_source(&*source, spec, slots)),
     )
     .await?;
     passed.extend(checks);
     let mut catalog = seen.into_catalog(sampled);
-    catalog.findings.hazards = hazards;
     if let Some(base) = base {
         backup_base::restore_changed(&mut catalog, base);
     }
@@ -163,10 +159,6 @@ async fn inspect_and_check(
         Box::pin(checking).await
     };
     preflight::blocking_error(&checks).map_or(Ok(()), Err)?;
-    catalog
-        .findings
-        .hazards
-        .extend(hazard_notes::from_checks(&checks));
     passed.extend(checks);
     if let Some(backup) = catalog
         .target
@@ -256,14 +248,8 @@ pub(crate) async fn pair_inspections(
     let mut tables = table_selection::select_tables(spec, from, tables, migrated)?;
     preflight::blocking_error(table_limit::check(tables.len()).as_slice()).map_or(Ok(()), Err)?;
     same_database::ensure_distinct(source, target, spec, &tables).await?;
-    let resolving = resolve_keys(
-        (source, &at_source),
-        (target, &at_target),
-        spec,
-        &mut tables,
-        others,
-    );
-    let keys = Box::pin(resolving).await?;
+    let sides = [(source, &at_source), (target, &at_target)];
+    let keys = Box::pin(resolve_keys(sides, spec, &mut tables, others)).await?;
     inventory.withdraw(keys.omitted.clone());
     let spec = &map_to_existing_names(spec, &tables, &at_target.tables, from, to, &mut notes);
     let target_tables = at_target.tables.iter().map(TableSchema::place).collect();
@@ -458,22 +444,21 @@ impl InspectedPair {
         preflight::before_job((source, from), (target, to), spec, tables, objects).await
     }
 
-    /// Fails if a preflight check does, and otherwise returns the checks and the notes about hazards.
+    /// Fails if a preflight check does, and otherwise returns the checks.
     async fn require_checks(
         &self,
         source: &dyn Connector,
         target: &dyn Connector,
         spec: &JobSpec,
-    ) -> Result<(Vec<Check>, Vec<String>)> {
+    ) -> Result<Vec<Check>> {
         let mut checks = Box::pin(self.run_checks(source, target, spec)).await;
         preflight::blocking_error(&checks).map_or(Ok(()), Err)?;
-        let passed = checks.clone();
         // Only an append expects an application to use the target tables meanwhile.
         if spec.purpose.is_migration() && spec.shares_tables() {
             let engine = self.target.engine;
             checks.extend(preflight::lock_waits::check_existing_tables(target, engine, spec).await);
         }
-        Ok((passed, hazard_notes::from_checks(&checks)))
+        Ok(checks)
     }
 
     /// Runs the preflight checks that scan source rows. See [`Connector::check_rows`].

@@ -38,12 +38,14 @@ pub(crate) fn ensure_columns_named<'a>(
         return Ok(());
     };
     let (table, name) = (plan.source.full_name(), &column.name);
-    let what = format!("the rule of {table} hides values, and does not name the new column {name}");
+    let what = format!(
+        "the rule of {table} hides values, so the job file must first name the new column {name} in it"
+    );
     let fix = format!(
         "add {{ name = {name:?} }} to the `column` list of {table} in the job file, with a mask or \
          `drop = true` unless the values may be copied"
     );
-    let failure = Failure::new(Code::SchemaDrift, what).fix_and_resume(fix);
+    let failure = Failure::new(Code::SchemaDrift, what).fix(fix);
     Err(Error::refused(failure.remedy(exclusion(&table))))
 }
 
