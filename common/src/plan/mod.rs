@@ -526,6 +526,18 @@ fn transform_and_map(
     if let Some(generated) = generated {
         generated.again(&mut mapped);
     }
+    // Mapping does not see the native DDL that a rule has removed.
+    let engine = catalog.source.engine;
+    for (at, source) in catalog.tables.iter().enumerate() {
+        if engine == catalog.target.engine
+            && schemas[at].native_ddl.is_none()
+            && !mapped.taken.contains(&mapped.tables[at].0.full_name())
+            && let Some(omission) = mapping::omitted_inheritance(engine, &source.schema)
+        {
+            mapped.notes.push(omission.reason.clone());
+            mapped.omissions.push(omission);
+        }
+    }
     Ok((shaping, mapped))
 }
 

@@ -175,6 +175,13 @@ impl<'a> Job<'a> {
         if self.story.has(Setup::MaskedKey) {
             let (prefix, rule) = (self.story.table_prefix(), masks::RULE);
             file += &format!("[[table]]\nname = '{prefix}subscriber'\n{rule}");
+            // Within PostgreSQL, the inherited mask makes the child a standalone table.
+            let list = "accept = ['changed-results:*former_subscriber',";
+            match (self.story.from, file.contains("accept = [")) {
+                (Kind::Postgres, true) => file = file.replacen("accept = [", list, 1),
+                (Kind::Postgres, false) => file.insert_str(0, &format!("{list}]\n")),
+                _ => {}
+            }
         }
         std::fs::write(self.dir.join("job.toml"), file).expect("writable");
         self.endpoints = ["-f", "job.toml"].map(String::from);

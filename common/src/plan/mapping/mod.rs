@@ -106,6 +106,7 @@ pub(super) fn map_planned_tables(
     name_validation::validate_names(&tables, &context, default.as_deref(), &mut mapping);
     let existing = &TableIndex::new(&existing.tables);
     plan_storage_engines(&mut tables, existing, (source, target), spec, &mut mapping);
+    report_engine_features(sources, &tables, (source, target), &mut mapping);
     let (mut verdicts, mut taken, mut converted) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
     let mut matcher = accepted_losses::AcceptanceMatcher::new(spec);
     let has_implied_losses =
@@ -248,6 +249,40 @@ fn plan_storage_engines(
     }
 }
 
+/// Reports the tables that behave differently without their storage engine.
+fn report_engine_features(
+    sources: &[&TableSchema],
+    tables: &[TableSchema],
+    (source, target): (&EndpointFacts, &EndpointFacts),
+    mapping: &mut MappingDiagnostics,
+) {
+    for (from, to) in sources.iter().zip(tables) {
+        if !from.non_transactional || to.keeps_storage_engine() || target.archive.is_some() {
+            continue;
+        }
+        let (name, options) = (
+            from.full_name(),
+            from.native_key.as_deref().unwrap_or_default(),
+        );
+        if !source.engine.dialect().merged_tables(from).is_empty() {
+            let note = format!(
+                "MERGE table {name} becomes an ordinary table, which does not show later changes of \
+                 its members; or exclude it with -x, and create it after the copy"
+            );
+            mapping.omit(Omission::new("MERGE engine of", &name, options, note));
+        } else if from
+            .counter_column()
+            .is_some_and(|column| !from.has_index_on(&column.name))
+        {
+            let note = format!(
+                "table {name} gets one counter instead of one for each value of the preceding key \
+                 columns; on MySQL or MariaDB, ?storage-engine=keep in the target URL keeps them"
+            );
+            mapping.omit(Omission::new("per-group counter of", &name, options, note));
+        }
+    }
+}
+
 /// Withdraws the reports of defaults that were not valid for the target before their conversion.
 fn withdraw_omitted_defaults(columns: &BTreeSet<String>, mapping: &mut MappingDiagnostics) {
     let is_converted = |it: &mut Omission| it.kind == "default" && columns.contains(&it.name);
@@ -314,24 +349,30 @@ fn map_within_engine(
                 source.full_name()
             ));
         }
-        let inheritance = engine.dialect().kin(source);
-        if let Some(inheritance) = inheritance.filter(|inheritance| !inheritance.parents.is_empty())
-        {
-            let note = format!(
-                "{} inherits from {}: because of its rule or cast it becomes a standalone \
-                 table on the target, and queries on the parent will not include its rows",
-                inheritance.name,
-                inheritance.parents.join(", ")
-            );
-            mapping.omit(Omission::new(
-                "parent of",
-                &source.full_name(),
-                source.native_ddl.as_deref().unwrap_or_default(),
-                note,
-            ));
+        if let Some(omission) = omitted_inheritance(engine, source) {
+            mapping.omit(omission);
         }
     }
     table
+}
+
+/// Describes the parents that a child table loses if it is not created from its native DDL.
+pub(super) fn omitted_inheritance(engine: Engine, source: &TableSchema) -> Option<Omission> {
+    let inheritance = engine.dialect().kin(source);
+    let inheritance = inheritance.filter(|inheritance| !inheritance.parents.is_empty())?;
+    let note = format!(
+        "{} inherits from {}: because of its rule or cast it becomes a standalone table on the \
+         target, and queries on the parent will not include its rows",
+        inheritance.name,
+        inheritance.parents.join(", ")
+    );
+    let definition = source.native_ddl.as_deref().unwrap_or_default();
+    Some(Omission::new(
+        "parent of",
+        &source.full_name(),
+        definition,
+        note,
+    ))
 }
 
 /// Returns the native type that a rule's `stored_as` implies within one engine.
