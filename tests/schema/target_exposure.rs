@@ -358,6 +358,12 @@ async fn objects_that_run_as_their_owner_keep_it_or_are_refused() {
         .await;
     let owner = "SELECT proowner::regrole FROM pg_proc WHERE proname = 'notes'";
     assert_eq!(server.sql("copy", owner), "ann");
+    server.sql("copy", "ALTER TABLE note OWNER TO ann");
+    let refused = clone_as_administrator(&TestDir::new(), &source, &server.url("copy"))
+        .args(&[&some[..5], &["recreate"]].concat())
+        .run()
+        .await;
+    assert!(refused.stderr.contains("changed-results:note"), "{refused}");
 
     other.sql("postgres", "CREATE DATABASE copy");
     let refused = clone_as_administrator(&TestDir::new(), &source, &other.url("copy"))
@@ -392,6 +398,7 @@ async fn a_definer_that_is_created_during_cdc_keeps_its_owner_or_is_refused() {
     other.sql("postgres", "CREATE DATABASE copy");
     server.sql("shop", "CREATE TABLE note (id int PRIMARY KEY)");
     let (dir, source, target) = (TestDir::new(), server.url("shop"), other.url("copy"));
+    let target = format!("{target}?schema=moved");
     let follow = || clone_as_administrator(&dir, &source, &target).args(&["--follow"]);
     let mut job = follow().spawn();
     job.wait_output("in sync", short_wait()).await;
@@ -407,10 +414,12 @@ async fn a_definer_that_is_created_during_cdc_keeps_its_owner_or_is_refused() {
         refused.code == 8 && refused.stderr.contains("omitted-protection:who()"),
         "{refused}"
     );
-    assert_eq!(other.sql("copy", "SELECT to_regproc('who')"), "");
-    other.sql("copy", "CREATE ROLE api; CREATE ROLE ann");
+    assert_eq!(other.sql("copy", "SELECT to_regproc('moved.who')"), "");
+    other.sql("copy", "CREATE ROLE api");
     follow().args(&["--complete"]).ok().await;
-    assert_eq!(other.sql("copy", "SET ROLE ann; SELECT who()"), "api");
+    assert_eq!(other.sql("copy", "SELECT moved.who()"), "api");
+    let may_use = "SELECT has_schema_privilege('api', 'moved', 'USAGE')";
+    assert_eq!(other.sql("copy", may_use), "t");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -38,9 +38,10 @@ pub(crate) async fn review(
 ) -> Option<Check> {
     let catalog = planned.catalog();
     let engine = catalog.source.engine;
+    let replaces_owners = spec.recreates_some() && enforces_limits(target);
     if !fills_database(spec)
         || engine != catalog.target.engine
-        || !(spec.grants || catalog.objects.iter().any(makes_owners_matter))
+        || !(spec.grants || replaces_owners || catalog.objects.iter().any(makes_owners_matter))
     {
         return None;
     }
@@ -130,6 +131,8 @@ async fn find(access: &AccessMigration<'_>, plan: &Plan) -> Result<Findings> {
     if !spec.grants && enforces_limits(access.target) {
         let foreign = foreign_objects(access).await?;
         keep_owners(access, &plan.objects, (&rules, foreign), &mut found).await?;
+        let disowned = Box::pin(disowned_tables(access, plan, &found.kept_owners)).await?;
+        found.items.extend(disowned);
         found
             .items
             .extend(opened_routines(access, plan, rules).await?);
@@ -174,6 +177,61 @@ async fn keep_owners(
         found.items.push(lost_protection(&kind, &object.name, note));
     }
     Ok(())
+}
+
+/// Returns the recreated tables that would be taken from an owner whose `SECURITY DEFINER` routines stay
+/// on the target, and could then not read them.
+async fn disowned_tables(
+    access: &AccessMigration<'_>,
+    plan: &Plan,
+    kept_owners: &BTreeSet<String>,
+) -> Result<Vec<Item>> {
+    let (spec, target) = (access.spec, access.target);
+    if !spec.recreates_some() || spec.target.is_assumed_empty() {
+        return Ok(Vec::new());
+    }
+    let own = target.writable()?.accounts().await?.own;
+    let mut owners = target.access_rules(spec).await?;
+    owners.retain(|rule| {
+        let is_lost = rule.account != own && !kept_owners.contains(&rule.account);
+        rule.kind == AccessKind::Owner && !rule.optional && is_lost
+    });
+    let (routines, mut tables): (Vec<_>, Vec<_>) = owners
+        .into_iter()
+        .partition(|rule| rule.object.starts_with("ROUTINE "));
+    let recreated = BTreeSet::from_iter(plan.tables.iter().map(|table| table.target.full_name()));
+    tables.retain(|rule| {
+        rule.object.starts_with("TABLE ") && rule.table.iter().any(|name| recreated.contains(name))
+    });
+    if tables.is_empty() || routines.is_empty() {
+        return Ok(Vec::new());
+    }
+    let objects = target.inspect(Role::Source, spec).await?.objects;
+    let definers = objects.iter().filter(|object| is_security_definer(object));
+    let definers = BTreeSet::from_iter(definers.map(|object| bare_name(&object.name)));
+    let acting = routines
+        .iter()
+        .filter(|rule| definers.contains(&bare_name(&rule.object)));
+    let acting = BTreeSet::from_iter(acting.map(|rule| &rule.account));
+    let item = |rule: &AccessRule| {
+        let name = rule
+            .table
+            .as_ref()
+            .filter(|_| acting.contains(&rule.account))?;
+        let note = format!(
+            "{name} would belong to {own}, and the routines that run as {} could not use it: add \
+             --grants, or use --target-mode truncate, or afterwards run {}",
+            rule.account, rule.grant
+        );
+        let item = Item::omitted(
+            "owner of table",
+            name,
+            Reason::NotRequested,
+            Consequence::Results,
+        );
+        Some(item.with_note(note))
+    };
+    Ok(tables.iter().filter_map(item).collect())
 }
 
 /// Returns the target's routines, views and types, if the job has selected only some tables. They keep

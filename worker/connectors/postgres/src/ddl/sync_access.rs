@@ -136,6 +136,7 @@ impl AccessSync {
         let mut pending = self.pending().await?;
         pending.retain(|rule| rule.kind > AccessKind::Owner);
         self.run(&pending).await?;
+        self.admit_owners().await?;
         // Without the grant option, GRANT only sends a warning. A rehearsal has not transferred the
         // objects in schemas, so their privileges cannot be equal yet.
         let is_rehearsal = self.is_rehearsal;
@@ -293,6 +294,35 @@ impl AccessSync {
         self.ddl.execute_each(&statements("GRANT", "TO")).await?;
         self.run(&objects).await?;
         Ok(self.ddl.execute_each(&statements("REVOKE", "FROM")).await?)
+    }
+
+    /// Lets owners use the schemas of their objects, unless the rules set the privileges of a schema.
+    /// The check of a foreign key runs as the table's owner, and fails without that privilege.
+    async fn admit_owners(&mut self) -> Result<()> {
+        let owning = || {
+            self.wanted
+                .iter()
+                .filter(|rule| rule.kind == AccessKind::Owner)
+        };
+        let managed = owning().filter_map(|rule| rule.object.strip_prefix("SCHEMA "));
+        let managed = BTreeSet::from_iter(managed);
+        let needed = owning().filter(|rule| !rule.optional).filter_map(|rule| {
+            let (schema, _) = rule.object.split_once(' ')?.1.split_once('.')?;
+            (!managed.contains(schema)).then(|| (schema.to_owned(), rule.account.clone()))
+        });
+        let (schemas, owners): (Vec<_>, Vec<_>) = BTreeSet::from_iter(needed).into_iter().unzip();
+        if self.is_rehearsal || schemas.is_empty() {
+            return Ok(());
+        }
+        let sql = format!(
+            "SELECT format('GRANT USAGE ON SCHEMA %s TO %s', s, r) FROM unnest({}, {}) u(s, r) JOIN \
+             pg_namespace n ON quote_ident(n.nspname) = s \
+             WHERE NOT has_schema_privilege(to_regrole(r), n.oid, 'USAGE')",
+            sql_builder::text_array(&schemas),
+            sql_builder::text_array(&owners)
+        );
+        let grants = query_first_column(&mut self.ddl.session, &sql).await?;
+        Ok(self.ddl.execute_each(&grants).await?)
     }
 
     /// Applies rules in batches, and records a gap for each one that has no statement or fails.

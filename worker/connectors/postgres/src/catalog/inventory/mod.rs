@@ -17,8 +17,8 @@ use connector_base::{Result, Role};
 use crate::connection::session::{PgEndpoint, PgPurpose, TextRow};
 
 /// The note for a job without `--grants`.
-pub(crate) const PRIVILEGES_NOTE: &str =
-    "roles, owners and privileges are not migrated: the target user owns all created objects";
+pub(crate) const PRIVILEGES_NOTE: &str = "roles, owners and privileges are not migrated: the target user owns the created objects, \
+     unless a routine or view must run as its owner";
 
 /// Implements `Connector::enumerate`.
 pub(crate) async fn enumerate(host: &PgEndpoint, spec: &JobSpec) -> Result<Vec<CatalogEntry>> {
