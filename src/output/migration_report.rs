@@ -35,7 +35,7 @@ pub fn render_text(status: &JobStatus, verify: VerifyMode) -> String {
         sum.push_str(&format!(" ({} rows/s)", output::format_compact(rate)));
     }
     lines.push(sum);
-    if let Some(position) = cdc_status::final_position(status) {
+    if let Some(position) = cdc_status::final_position(status).filter(|_| !is_as_copied(status)) {
         lines.push(format!("position  target = source as of {position}"));
     }
     lines.push(format!(
@@ -287,6 +287,12 @@ fn job_duration(status: &JobStatus) -> Duration {
     Duration::from_millis(end.since(status.submitted_at_ms))
 }
 
+/// Returns whether any table was compared only with the rows that were copied.
+fn is_as_copied(status: &JobStatus) -> bool {
+    let mut tables = status.tables.iter();
+    tables.any(|table| table.proof == VerificationBasis::AsCopied)
+}
+
 fn verification_summary(status: &JobStatus, verify: VerifyMode) -> String {
     if !status.verified {
         return describe_unverified(status, verify).to_owned();
@@ -295,15 +301,11 @@ fn verification_summary(status: &JobStatus, verify: VerifyMode) -> String {
     if let Some(left_out) = describe_uncompared(status) {
         return format!("partly verified{suffix}: the compared columns are equal; {left_out}");
     }
-    let is_as_copied = status
-        .tables
-        .iter()
-        .any(|table| table.proof == VerificationBasis::AsCopied);
-    let (manner, basis) = match (is_as_copied, status.source_proof) {
-        (true, CopyConsistency::Snapshot) => {
+    let (manner, basis) = match (is_as_copied(status), status.source_proof) {
+        (true, CopyConsistency::Snapshot | CopyConsistency::Replayed) => {
             return format!(
                 "consistency NOT verified{suffix}: every row matches the row that was copied, which \
-                 may not be that of the snapshot (see the notes)"
+                 may be of another moment than the other tables (see the notes)"
             );
         }
         (true, _) => (

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::state::{CopyConsistency, Job, State, TableTotals};
 use common::base::id::TableNo;
 use common::cdc::refresh_planned_objects::is_fixed_by_revision;
-use common::plan::TablePlan;
+use common::plan::{Plan, TablePlan};
 use common::row::batch::StoredAs;
 use common::verify::schema_drift_and_failures;
 
@@ -38,7 +38,13 @@ pub(super) fn verification_basis(
     if !totals.verified {
         return VerificationBasis::None;
     }
+    // A backup cannot stop writes, so a table outside the change log is as of its own read.
+    let is_unlogged =
+        |plan: &Plan| plan.target.archive.is_some() && plan.log_gap(plan.table(table)).is_some();
     match job.source_proof {
+        CopyConsistency::Replayed if job.plan.as_deref().is_some_and(is_unlogged) => {
+            VerificationBasis::AsCopied
+        }
         CopyConsistency::Replayed if !job.is_as_copied(table) => VerificationBasis::Compared,
         CopyConsistency::Replayed | CopyConsistency::Unmoved => VerificationBasis::Unchanged,
         CopyConsistency::Reread => VerificationBasis::Compared,

@@ -123,7 +123,8 @@ async fn tables_outside_the_change_log_do_not_end_a_schedule() {
     source
         .exec(&["CREATE UNLOGGED TABLE cache AS SELECT 1 AS n"])
         .await;
-    chain.create(HOURLY).ok().await;
+    let first = chain.create(HOURLY).ok().await;
+    assert!(first.stdout.contains("consistency NOT verified"), "{first}");
     source.exec(&["UPDATE a SET n = 1"]).await;
     let (moment, expected) = (chain.moment().await, dump(source));
     source.exec(&["UPDATE cache SET n = 2"]).await;

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use common::base::error_code::{Code, Failure};
+use common::base::remedy::{Action, Remedy};
 use common::plan::Plan;
 use common::schema::{PartitionRole, TableSchema};
 use connector_base::{Error, ReadRequest, Result};
@@ -76,8 +77,13 @@ pub(super) async fn confirm(ctx: &TaskContext) -> Result<Vec<String>> {
             names.join(", ")
         ),
     };
+    let again = |step: &str| Remedy::step(step).then(Action::Recreate);
     let failure = Failure::new(Code::SourceChanged, what)
-        .fix("stop the writes to these tables, or exclude them with -x")
-        .fix("to keep only the other tables consistent, add --snapshot --allow-changing-source");
+        .remedy(again(
+            "stop the writes to these tables, or exclude them with -x",
+        ))
+        .remedy(again(
+            "to keep only the other tables consistent, add --snapshot --allow-changing-source",
+        ));
     Err(Error::refused(failure))
 }
