@@ -53,8 +53,9 @@ async fn a_backup_chain_keeps_a_key_to_another_database_and_its_cascades() {
     source
         .script(&orders(&format!("{}.person", accounts.name)))
         .await;
+    let flag = "omitted-integrity:buyer on orders";
     let plan = Sterna::new(env.dir.path(), &["plan", &source.url, &target.url]);
-    let planned = plan.ok().await;
+    let planned = plan.args(&["--accept", flag]).ok().await;
     assert!(planned.stdout.contains("snapshot"), "{planned}");
     let archive = format!("file://{}", env.dir.file("archive"));
     let backup = |option| {
@@ -78,7 +79,6 @@ async fn a_backup_chain_keeps_a_key_to_another_database_and_its_cascades() {
 
     // A one-time copy beside the source does not constrain the source's parent.
     let refused = env.clone(&source, &target, &[]).run().await;
-    let flag = "omitted-integrity:buyer on orders";
     assert!(
         refused.code == 8 && refused.stderr.contains(flag),
         "{refused}"
@@ -91,7 +91,7 @@ async fn a_backup_chain_keeps_a_key_to_another_database_and_its_cascades() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_key_that_the_target_cannot_create_stops_the_copy_until_it_can() {
+async fn a_key_that_the_target_cannot_create_stops_the_copy_until_it_is_accepted() {
     let env = TestEnv::new(&[Kind::Postgres]).await.expect("available");
     let source = env.database(Kind::Postgres, "src").await;
     let target = env.database(Kind::Postgres, "tgt").await;
@@ -103,18 +103,16 @@ async fn a_key_that_the_target_cannot_create_stops_the_copy_until_it_can() {
         ))
         .await;
     let flag = "omitted-integrity:buyer on orders";
+    let copy = || clone(&env.dir, &source.url, &target.url);
     for _ in 0..2 {
-        let stopped = env.clone(&source, &target, &[]).run().await;
+        let stopped = copy().run().await;
         assert!(
             stopped.code == 8 && stopped.stderr.contains(flag),
             "{stopped}"
         );
     }
-    for side in [&source, &target] {
-        side.script("DELETE FROM orders").await;
-    }
-    env.clone(&source, &target, &[]).ok().await;
-    assert_enforced(&target).await;
+    copy().args(&["--accept", flag]).ok().await;
+    row_diff::assert_same(&source, &target, &[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

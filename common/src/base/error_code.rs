@@ -115,7 +115,7 @@ codes! {
         "nothing was changed",
         "correct the reported rules in the job file";
     LossNotAccepted = "ST2011", 8, "a lossy conversion or omission has not been accepted",
-        "nothing was changed",
+        "a new job changed nothing; a job that has already copied rows keeps them and can be resumed",
         "accept the reported loss with --accept, choose another type with --cast, or drop the column in the job file";
     LogUnusable = "ST2012", 8, "the source's change log cannot be used for change data capture (CDC)",
         "nothing was changed",

@@ -115,6 +115,14 @@ impl Job {
             .require_acceptance(&self.accepting_spec())
     }
 
+    /// Fails if the source has gained an item that needs acceptance. A snapshot does not include it.
+    pub(super) fn require_accepted_changes(&self) -> Result<(), Failure> {
+        if self.uses_snapshot() {
+            return Ok(());
+        }
+        self.require_accepted_omissions()
+    }
+
     /// Adds the check of the inventory to the prechecks of a cutover to the target.
     pub(crate) fn with_omissions_check(&self, mut result: TaskResult) -> TaskResult {
         if let TaskResult::Checked(found) = &mut result

@@ -316,22 +316,12 @@ impl State {
                     self.enter_phase(id, Phase::Repairing);
                 }
                 Phase::Creating => self.enter_phase(id, Phase::Copying),
-                Phase::Copying => match job.source_proof {
-                    CopyConsistency::Open if job.is_followed() => {
-                        if job.add_replay() {
-                            return;
-                        }
-                        job.source_proof = CopyConsistency::Replayed;
-                    }
-                    CopyConsistency::Open if !job.has_write_detection_task() => {
-                        let counters = job.mark.clone();
-                        job.add_task(TaskKind::Settle { mark: counters });
+                Phase::Copying if job.source_proof == CopyConsistency::Open => {
+                    if job.add_consistency_proof() {
                         return;
                     }
-                    // Every table was read again and was equal.
-                    CopyConsistency::Open => job.source_proof = CopyConsistency::Reread,
-                    _ => self.enter_phase(id, Phase::Indexing),
-                },
+                }
+                Phase::Copying => self.enter_phase(id, Phase::Indexing),
                 Phase::Indexing if job.batched(Job::add_foreign_keys) || job.add_statistics() => {}
                 // Triggers are created last, because they would fire on replicated changes.
                 Phase::Indexing if job.needs_following_phase() => {
@@ -389,6 +379,25 @@ impl State {
 }
 
 impl Job {
+    /// Adds the task that makes a finished copy consistent or proves that it is. Returns false, and
+    /// records the proof, if that task is done.
+    fn add_consistency_proof(&mut self) -> bool {
+        if self.is_followed() {
+            if self.add_replay() {
+                return true;
+            }
+            self.source_proof = CopyConsistency::Replayed;
+        } else if self.has_write_detection_task() {
+            // Every table was read again and was equal.
+            self.source_proof = CopyConsistency::Reread;
+        } else {
+            let counters = self.mark.clone();
+            self.add_task(TaskKind::Settle { mark: counters });
+            return true;
+        }
+        false
+    }
+
     /// Adds the initial tasks of the job's phase, on first entry or on resume.
     pub(crate) fn begin_phase(&mut self) {
         let is_reading = (Phase::Copying..=Phase::Verifying).contains(&self.phase);

@@ -132,11 +132,7 @@ impl Job {
             }
             (TaskKind::Catalogue { .. }, TaskResult::Surveyed(found)) => {
                 let checked = self.record_schema_check(found);
-                // A snapshot does not include later changes.
-                if checked.is_err() || self.uses_snapshot() {
-                    return Ok(checked);
-                }
-                return Ok(self.require_accepted_omissions());
+                return Ok(checked.and_then(|()| self.require_accepted_changes()));
             }
             (TaskKind::Compare { table, .. }, TaskResult::Compared(compared)) => {
                 return Ok(self.record_comparison(*table, compared));

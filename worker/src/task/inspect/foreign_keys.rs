@@ -49,8 +49,7 @@ impl InspectedKeys {
 
 /// Removes the omitted keys from `tables`. `others` are the tables of a reload's parent job.
 pub(crate) async fn resolve_keys(
-    (connector, at_source): (&dyn Connector, &Inspection),
-    (target, at_target): (&dyn Connector, &Inspection),
+    [(connector, at_source), (target, at_target)]: [(&dyn Connector, &Inspection); 2],
     spec: &JobSpec,
     tables: &mut [TableSchema],
     others: Vec<TableRef>,
@@ -73,7 +72,8 @@ pub(crate) async fn resolve_keys(
             .filter(|key| !own.has_parent_of(key));
         external.extend(keys.map(|key| (table, key)));
     }
-    let obstacles = find_obstacles((connector, source), (target, at_target), spec, &external).await?;
+    let obstacles =
+        find_obstacles((connector, source), (target, at_target), spec, &external).await?;
     for (table, key) in &external {
         let obstacle = obstacles.get(&key.parent());
         found
@@ -305,7 +305,10 @@ async fn find_obstacles(
                 keys.all(|it| it.name != key.name || it.references_table != key.references_table)
                     .then(not_copied)
             }
-            None if is_beside_source && key.references_schema.is_some() && on_target(key) == key.parent() => {
+            None if is_beside_source
+                && key.references_schema.is_some()
+                && on_target(key) == key.parent() =>
+            {
                 let why = ", and the copy would prevent deletes in that table of the source";
                 Some((Reason::NotRequested, why.to_owned()))
             }

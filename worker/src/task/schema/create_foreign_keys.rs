@@ -280,7 +280,11 @@ fn remove_unsupported_keys(
         }) {
             Some(why) => {
                 let note = indexes_and_keys::omitted_foreign_key_note(&key, table, &why);
-                items.push(Item::rejected_foreign_key(&key.name, &table.full_name(), note));
+                items.push(Item::rejected_foreign_key(
+                    &key.name,
+                    &table.full_name(),
+                    note,
+                ));
             }
             None => table.foreign_keys.push(key),
         }
