@@ -195,5 +195,8 @@ async fn another_locale_is_reported_for_a_copy_and_a_restore() {
     let copy = Sterna::new(env.dir.path(), &["clone", &source.url, &turkish]);
     let refused = copy.run().await;
     let flag = "add --accept changed-results:login (";
-    assert!(refused.code == 8 && refused.stderr.contains(flag), "{refused}");
+    assert!(
+        refused.code == 8 && refused.stderr.contains(flag),
+        "{refused}"
+    );
 }

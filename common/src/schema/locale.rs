@@ -47,7 +47,10 @@ impl DatabaseLocale {
 
     /// Returns `None` for an engine whose columns have their own rules.
     fn case_rules(&self) -> Option<CaseRules> {
-        let name = self.settings.get("LOCALE").or(self.settings.get("LC_CTYPE"))?;
+        let name = self
+            .settings
+            .get("LOCALE")
+            .or(self.settings.get("LC_CTYPE"))?;
         Some(match name.split(['_', '-']).next() {
             Some("C" | "POSIX") => CaseRules::Ascii,
             Some("tr" | "az") => CaseRules::Turkic,

@@ -22,9 +22,14 @@ pub(super) fn check(spec: &JobSpec, tables: &[TableSchema]) -> Option<Check> {
     };
     let names = Vec::from_iter(tables.iter().filter(has_period).map(TableSchema::full_name));
     let items = names.iter().map(|name| {
-        Item::omitted("versioning columns of", name, Reason::NoEquivalent, Consequence::Results)
-            .with_parent(name)
-            .with_note("an UPDATE on the target keeps the values of ROW START and ROW END columns")
+        Item::omitted(
+            "versioning columns of",
+            name,
+            Reason::NoEquivalent,
+            Consequence::Results,
+        )
+        .with_parent(name)
+        .with_note("an UPDATE on the target keeps the values of ROW START and ROW END columns")
     });
     (!names.is_empty()).then(|| {
         let found = format!(

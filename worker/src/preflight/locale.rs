@@ -5,7 +5,7 @@ use common::base::error_code::Code;
 use common::plan::objects::is_other_product;
 use common::plan::preflight_result::{Check, CheckScope};
 use common::schema::inventory::{Consequence, Item, Reason};
-use common::schema::{EndpointFacts, TableSchema};
+use common::schema::{EndpointFacts, Engine, TableSchema};
 use common::spec::job::JobSpec;
 use connector_base::Connector;
 use connector_base::shared::preflight::check_result_builders::check_not_run;
@@ -25,6 +25,7 @@ pub(super) async fn check(
     if has_parent_job || spec.target.is_archive() || is_other_product(from, to) {
         return None;
     }
+    let engine = from.engine;
     let (from, to) = match tokio::join!(source.locale(spec), target.locale(spec)) {
         (Ok(from), Ok(to)) => from.zip(to)?,
         (Err(error), _) | (_, Err(error)) => {
@@ -46,7 +47,9 @@ pub(super) async fn check(
          also in generated columns, indexes and routines",
     );
     let fix = format!("create the target database with {from}");
-    let affected = tables.iter().filter(|table| changes_case && converts_case(table));
+    let affected = tables
+        .iter()
+        .filter(|table| changes_case && converts_case(table, engine));
     let items = affected.map(|table| {
         let note = format!(
             "the target's locale converts the case of other letters, which changes unique keys or \
@@ -61,9 +64,12 @@ pub(super) async fn check(
 }
 
 /// Returns whether a unique key or a generated column of `table` depends on the case of letters.
-fn converts_case(table: &TableSchema) -> bool {
+fn converts_case(table: &TableSchema, engine: Engine) -> bool {
     let unique = || table.indexes.iter().filter(|index| index.unique);
-    let generated = table.columns.iter().filter_map(|column| column.generated.as_ref());
+    let generated = table
+        .columns
+        .iter()
+        .filter_map(|column| column.generated.as_ref());
     let mut expressions = unique()
         .filter_map(|index| index.native.as_ref())
         .chain(generated.map(|generated| &generated.expression));
@@ -73,5 +79,5 @@ fn converts_case(table: &TableSchema) -> bool {
         .chain(&table.primary_key)
         .filter_map(|name| table.column(name));
     expressions.any(|sql| CASE_CALLS.iter().any(|call| sql.contains(call)))
-        || keys.any(|column| column.native_type.ends_with("citext"))
+        || keys.any(|column| engine.dialect().folds_case(column))
 }

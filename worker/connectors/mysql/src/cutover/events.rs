@@ -45,7 +45,7 @@ impl Event {
         !is_ascii && !self.charset.starts_with("utf8")
     }
 
-    /// Without `DEFINER`, the event would run with the privileges of whoever alters it.
+    /// Without `DEFINER`, the event would run with the privileges of the account that alters it.
     fn alter_sql(&self, status: &str) -> String {
         let database = quote_ident(&self.database);
         format!(
