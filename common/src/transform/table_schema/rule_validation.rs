@@ -69,7 +69,9 @@ fn rule_errors(sources: &[&TableSchema], spec: &JobSpec, target: Engine) -> Vec<
                 found.check_rule(rule);
                 problems.append(&mut found.problems);
             }
-            None if spec.excludes(&rule.table) || spec.copies_for_chain() => {}
+            None if spec.excludes(&rule.table) => {}
+            // The full backup has validated the rules, and a later run may lack some of its tables.
+            None if spec.copies_for_chain() || spec.since().is_some() => {}
             None => problems.push(match closest_match(&rule.table, &known) {
                 Some(near) => format!(
                     "the rule for {} matches no table of the job; did you mean {near}?",

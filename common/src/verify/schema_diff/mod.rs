@@ -524,9 +524,8 @@ mod tests {
         );
     }
 
-    /// The comment that marks SQLite's hidden rowid has no special meaning on other engines.
     #[test]
-    fn rowid_marker_comment_hides_no_mysql_column() {
+    fn only_an_implicit_column_may_be_missing() {
         let context = TableDiffContext {
             engine: Engine::Mysql,
             alike: true,
@@ -534,12 +533,14 @@ mod tests {
             tables: &[],
         };
         let (mut planned, mut other) = (table(), table());
-        planned.columns[2].is_implicit = true;
         other.columns.truncate(2);
-        let mut found = Vec::new();
-        compare_table(context, &planned, &other, &mut found);
-        let names: Vec<&str> = found.iter().map(|diff| diff.name.as_str()).collect();
-        assert_eq!(names, ["w"]);
+        for (is_implicit, expected) in [(false, &["w"][..]), (true, &[])] {
+            planned.columns[2].is_implicit = is_implicit;
+            let mut found = Vec::new();
+            compare_table(context, &planned, &other, &mut found);
+            let names: Vec<&str> = found.iter().map(|diff| diff.name.as_str()).collect();
+            assert_eq!(names, expected);
+        }
     }
 
     #[test]
