@@ -168,7 +168,10 @@ async fn the_next_backup_needs_a_rule_for_each_new_column_of_a_masked_table() {
     let named = ", { name = 'age' }, { name = 'copy', drop = true }";
     backup(named, &["--keep-log"]).ok().await;
     for (change, word) in [
-        ("ALTER TABLE person RENAME TO former", "ST2010"),
+        (
+            "ALTER TABLE person RENAME TO former",
+            "unknown-effect:former",
+        ),
         (
             "CREATE TABLE person (LIKE former INCLUDING ALL)",
             "unknown-effect:former",
