@@ -147,11 +147,11 @@ async fn masked_table_stays_masked_in_its_new_copy() {
         .source
         .exec(&[
             "INSERT INTO a VALUES (2, 5)",
-            "ALTER TABLE a ADD w int DEFAULT 7",
+            "ALTER TABLE a ALTER id TYPE text USING id * 7",
         ])
         .await;
     create().ok().await;
-    chain.source.exec(&["INSERT INTO a VALUES (3, 5, 8)"]).await;
+    chain.source.exec(&["INSERT INTO a VALUES ('8', 5)"]).await;
     create().ok().await;
     let backups = chain.list("list", &[], "backups").await;
     assert_eq!(
@@ -163,7 +163,7 @@ async fn masked_table_stays_masked_in_its_new_copy() {
     );
     let (restore, restored) = chain.restore(&[]).await;
     restore.expect_ok();
-    let rows = "SELECT string_agg(a::text, '' ORDER BY id) = '(1,7)(2,7)(3,8)' FROM a";
+    let rows = "SELECT string_agg(a::text, '' ORDER BY id) = '(14)(7)(8)' FROM a";
     assert_eq!(restored.query_bool(rows).await, Ok(true));
 }
 

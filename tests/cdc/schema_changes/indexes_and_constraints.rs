@@ -173,10 +173,17 @@ async fn foreign_key_no_longer_valid_on_the_target_is_reported() {
         .await;
     let widen = "ALTER TABLE u DROP PRIMARY KEY, ADD PRIMARY KEY (id, n)";
     source.exec(&[widen]).await;
-    let ended = lab
-        .follow(&source, &target, &APPLY_DRIFT_ARGS)
-        .args(&["--complete"]);
-    let ended = ended.ok().await;
+    let complete = || {
+        lab.follow(&source, &target, &APPLY_DRIFT_ARGS)
+            .args(&["--complete"])
+    };
+    let accept = "omitted-integrity:c_u on c";
+    let refused = complete().run().await;
+    assert!(
+        refused.code == 8 && refused.stderr.contains(accept),
+        "{refused}"
+    );
+    let ended = complete().args(&["--accept", accept]).ok().await;
     let note =
         "foreign key c_u of c is not created: the referenced table u has no unique key on id";
     assert!(ended.stdout.contains(note), "{ended}");
