@@ -85,10 +85,11 @@ async fn cutover_and_reverse() {
     let insert = "INSERT INTO account DEFAULT VALUES RETURNING account::text";
     assert_eq!(query_strings(source, insert).await, ["(2,11,2)"]);
     fixture.switch("cutover").await;
-    assert_eq!(query_strings(target, insert).await, ["(3,21,3)"]);
-    assert_eq!(query_strings(target, insert).await, ["(4,31,1)"]);
+    // Each sequence passes its column's maximum, unless it cycles or no value could follow.
+    assert_eq!(query_strings(target, insert).await, ["(2000000001,561,3)"]);
+    assert_eq!(query_strings(target, insert).await, ["(2000000002,571,1)"]);
     fixture.switch("reverse").await;
-    assert_eq!(query_strings(source, insert).await, ["(5,41,2)"]);
+    assert_eq!(query_strings(source, insert).await, ["(2000000003,581,2)"]);
     let dir = fixture.complete().await;
     pair.tear_down().await;
     drop(dir);
