@@ -21,3 +21,4 @@ mod sql_translation;
 mod storage_engines;
 mod table_definitions;
 mod target_exposure;
+mod unique_keys;

@@ -2,5 +2,5 @@
 
 mod computed_values;
 mod inputs;
-mod session;
+pub(super) mod session;
 mod table_expressions;

@@ -5,9 +5,11 @@ use std::collections::BTreeSet;
 
 use super::conversions::time_zones;
 use crate::engine::{MappingContext, MappingDiagnostics, identifiers};
-use crate::schema::{CanonicalType, CheckConstraint, Index, Omission, PartialIndex, TableSchema};
+use crate::schema::{
+    CanonicalType, CheckConstraint, Column, Index, IndexColumn, Omission, PartialIndex, TableSchema,
+};
 use crate::spec::job::JobSpec;
-use crate::sql::condition::{index_keys, where_clause};
+use crate::sql::condition::{index_keys, not_null_columns, where_clause};
 use crate::sql::translate::{Purpose, TranslatedExpression};
 
 /// The total length of strings that fits in an index entry on every engine, next to other keys.
@@ -161,31 +163,43 @@ fn map_index(
         return Ok((mapped, caveats));
     }
     let mut partial = mapped.partial.take().unwrap_or_default();
+    let mut keys = native_keys(index, context);
     if partial.columns.is_empty() {
-        (partial.keys, caveats) = translate_keys(index, source, table, context, spec)?;
+        let plain = |&(key, descending): &(&str, bool)| {
+            Some(IndexColumn {
+                name: key_column(key, table, context)?.name.clone(),
+                prefix: None,
+                descending,
+            })
+        };
+        let columns: Option<Vec<_>> = keys.iter().flatten().map(plain).collect();
+        partial.columns = columns.unwrap_or_default();
     }
-    let condition = match &index.partial {
-        Some(PartialIndex { condition, .. }) if context.to.facts().keys.partial => {
-            let translated = translate(
-                condition,
-                Purpose::IndexPredicate,
-                source,
-                table,
-                context,
-                spec,
-            );
-            translated
-                .map_err(|reason| format!("in the condition {condition}, {reason}"))?
-                .sql
+    let (predicate, has_partial) = (&partial.condition, context.to.facts().keys.partial);
+    // A full index serves the same queries. It is also unique for the same rows, if those outside the
+    // predicate have a NULL in their key.
+    let selector = format!("CASE WHEN {predicate} THEN 1 END");
+    let needs_selector = index.unique && !has_partial && !excludes_only_nulls(&partial, context);
+    if needs_selector {
+        if let Some(keys) = &mut keys {
+            keys.push((&selector, false));
         }
-        Some(PartialIndex { condition, .. }) if index.unique => {
-            return Err(format!(
-                "{} has no equivalent of a partial index with the condition {condition}",
-                context.to.title()
-            ));
-        }
-        // A full index serves the same queries.
-        _ => String::new(),
+        partial.columns.clear();
+    }
+    if partial.columns.is_empty() {
+        let translated = translate_keys(keys, index, source, table, context, spec);
+        (partial.keys, caveats) = translated.map_err(|reason| match needs_selector {
+            true => format!("the target has no partial indexes, and {reason}"),
+            false => reason,
+        })?;
+    }
+    let condition = if has_partial && !predicate.is_empty() {
+        let purpose = Purpose::IndexPredicate;
+        translate(predicate, purpose, source, table, context, spec)
+            .map_err(|reason| format!("in the condition {predicate}, {reason}"))?
+            .sql
+    } else {
+        String::new()
     };
     if condition.is_empty() && partial.keys.is_empty() {
         mapped.columns = partial.columns;
@@ -198,26 +212,46 @@ fn map_index(
     Ok((mapped, caveats))
 }
 
+/// Returns whether an index covers every row in which none of its columns is NULL.
+fn excludes_only_nulls(partial: &PartialIndex, context: &MappingContext<'_>) -> bool {
+    let is_key = |name: &String| {
+        let mut keys = partial.columns.iter();
+        keys.any(|key| context.from.facts().names.alike(&key.name, name))
+    };
+    not_null_columns(&partial.condition, context.from).is_some_and(|names| names.iter().all(is_key))
+}
+
+/// Returns the keys of an index in the source's dialect, each with whether it descends.
+fn native_keys<'a>(index: &'a Index, context: &MappingContext<'_>) -> Option<Vec<(&'a str, bool)>> {
+    index
+        .native
+        .as_deref()
+        // A predicate that the catalog did not report would be lost.
+        .filter(|native| index.partial.is_some() || where_clause(native, context.from).is_none())
+        .and_then(|native| index_keys(native, context.from))
+}
+
+/// Returns the column of a key that is no expression.
+fn key_column<'a>(
+    key: &str,
+    table: &'a TableSchema,
+    context: &MappingContext<'_>,
+) -> Option<&'a Column> {
+    let name = context.from.syntax().unquote(key);
+    let mut columns = table.columns.iter();
+    columns
+        .find(|column| context.from.facts().names.alike(&column.name, &name))
+        .filter(|column| column.canonical != CanonicalType::Json)
+}
+
 fn translate_keys(
+    found: Option<Vec<(&str, bool)>>,
     index: &Index,
     source: &TableSchema,
     table: &TableSchema,
     context: &MappingContext<'_>,
     spec: &JobSpec,
 ) -> Result<(Vec<String>, BTreeSet<String>), String> {
-    let column = |key: &str| {
-        let name = context.from.syntax().unquote(key);
-        table
-            .columns
-            .iter()
-            .find(|column| context.from.facts().names.alike(&column.name, &name))
-    };
-    let found = index
-        .native
-        .as_deref()
-        // A predicate that the catalog did not report would be lost.
-        .filter(|native| index.partial.is_some() || where_clause(native, context.from).is_none())
-        .and_then(|native| index_keys(native, context.from));
     let Some(found) = found else {
         return Err(format!(
             "{} has no equivalent of its kind or options",
@@ -231,9 +265,7 @@ fn translate_keys(
     };
     let (mut keys, mut caveats, mut read) = (Vec::new(), BTreeSet::new(), Vec::new());
     for (key, descending) in found {
-        let sql = if let Some(column) =
-            column(key).filter(|column| column.canonical != CanonicalType::Json)
-        {
+        let sql = if let Some(column) = key_column(key, table, context) {
             read.push(column.name.clone());
             context.to.facts().lexis.quoted(&column.name)
         } else {

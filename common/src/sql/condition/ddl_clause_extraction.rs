@@ -98,7 +98,7 @@ pub fn where_clause(create: &str, engine: Engine) -> Option<String> {
 }
 
 /// Returns the text of each key of an index definition, and whether it is descending. Returns `None`
-/// unless the index is a B-tree with no clause after its keys but WHERE.
+/// unless the index is a B-tree whose keys and predicate alone decide which rows are duplicates.
 pub fn index_keys(create: &str, engine: Engine) -> Option<Vec<(&str, bool)>> {
     let create = *engine.syntax().split(create, ";").first()?;
     let words = tokenize_condition(create, engine);
@@ -107,14 +107,18 @@ pub fn index_keys(create: &str, engine: Engine) -> Option<Vec<(&str, bool)>> {
         .position(|token| token.word == ConditionToken::Mark("("))?;
     let close = closing_paren(&words, open)?;
     let is_special = |at| {
-        is_keyword_at(&words, at, "constraint")
+        is_keyword_at(&words, at, "exclude")
+            || is_keyword_at(&words, at, "distinct")
             || (is_keyword_at(&words, at, "using") && !is_keyword_at(&words, at + 1, "btree"))
     };
-    if (0..open).any(is_special)
-        || (close + 1 < words.len() && !is_keyword_at(&words, close + 1, "where"))
-    {
+    let mut rest = close + 1;
+    while is_keyword_at(&words, rest, "include") || is_keyword_at(&words, rest, "with") {
+        rest = closing_paren(&words, rest + 1)? + 1;
+    }
+    if (0..open).any(is_special) || (rest < words.len() && !is_keyword_at(&words, rest, "where")) {
         return None;
     }
+    let is_unique = (0..open).any(|at| is_keyword_at(&words, at, "unique"));
     let list = &create[words[open].end..words[close].start];
     let keys = engine
         .syntax()
@@ -131,9 +135,47 @@ pub fn index_keys(create: &str, engine: Engine) -> Option<Vec<(&str, bool)>> {
             last = last.checked_sub(usize::from(
                 descending || is_keyword_at(&words, last, "asc"),
             ))?;
+            // An ordinary index with such an option exists only for the order that it selects.
+            if is_unique {
+                last = without_byte_order(&words, last);
+            }
             Some((&key[words[0].start..words[last].end], descending))
         });
     keys.collect()
+}
+
+/// Returns the last word of a key that precedes a pattern operator class or a bytewise collation.
+fn without_byte_order(words: &[SpannedToken], mut last: usize) -> usize {
+    let word = |at: usize| &words[at].word;
+    if last >= 1 && matches!(word(last), ConditionToken::Bare(it) if it.ends_with("_pattern_ops")) {
+        last -= 1;
+    }
+    if last >= 2
+        && is_keyword_at(words, last - 1, "collate")
+        && matches!(word(last), ConditionToken::Name(it) if it == "C" || it == "POSIX")
+    {
+        last -= 2;
+    }
+    last
+}
+
+/// Returns the columns of a condition such as `a IS NOT NULL AND b IS NOT NULL`, or `None` if it has
+/// any other form.
+pub(crate) fn not_null_columns(condition: &str, engine: Engine) -> Option<Vec<String>> {
+    let mut words = tokenize_condition(condition, engine);
+    words.retain(|token| !matches!(token.word, ConditionToken::Mark("(" | ")")));
+    let column = |test: &[SpannedToken]| {
+        let mut keywords = (1..).zip(["is", "not", "null"]);
+        let is_test = keywords.all(|(at, keyword)| is_keyword_at(test, at, keyword))
+            && (test.len() == 4 || is_keyword_at(test, 4, "and"));
+        match &test[0].word {
+            ConditionToken::Bare(name) | ConditionToken::Name(name) if is_test => {
+                Some(name.clone())
+            }
+            _ => None,
+        }
+    };
+    words.chunks(5).map(column).collect()
 }
 
 /// Rewrites a CREATE INDEX statement, or an ALTER TABLE that adds a key, to apply to `table`.

@@ -3,6 +3,7 @@
 mod ddl_clause_extraction;
 mod tokens;
 
+pub(crate) use self::ddl_clause_extraction::not_null_columns;
 pub use self::ddl_clause_extraction::{
     deferred_foreign_keys, extract_checks, extract_generated_expressions, has_check_keyword,
     index_keys, references_column, retarget_index, where_clause,
