@@ -81,3 +81,34 @@ async fn a_predicate_is_enforced_or_needs_acceptance() {
     assert_outcomes(&mysql, &probes).await;
     assert_outcomes(&source, &probes).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_long_column_keeps_its_length_or_needs_acceptance() {
+    for kind in [Kind::Mariadb, Kind::Mysql9] {
+        let Some(lab) = TestEnv::new(&[Kind::Postgres, kind]).await else {
+            continue;
+        };
+        let source = lab.database(Kind::Postgres, "src").await;
+        source
+            .exec(&[
+                "CREATE TYPE form AS ENUM ('text', 'image')",
+                "CREATE TABLE page (id int PRIMARY KEY, url varchar(2048) UNIQUE, form form UNIQUE)",
+                "CREATE TABLE alias (path varchar(1000) PRIMARY KEY)",
+                "INSERT INTO page VALUES (1, repeat('/path', 200) || 'a', 'text')",
+            ])
+            .await;
+        let target = lab.database(kind, "tgt").await;
+        let accept = "changed-results:alias.path";
+        let refused = lab.clone(&source, &target, &[]).run().await;
+        assert!(refused.stderr.contains(accept), "{refused}");
+        lab.copy(&source, &target, &["--accept", accept]).await;
+        let insert = |end| {
+            format!("INSERT INTO page (id, url) VALUES (2, concat(repeat('/path', 200), '{end}'))")
+        };
+        assert_outcomes(&target, &[(&insert('a'), false), (&insert('A'), true)]).await;
+        let lookups = "SELECT group_concat(column_name ORDER BY column_name) = 'form,id,url' FROM \
+                       information_schema.statistics WHERE table_schema = database() AND \
+                       table_name = 'page' AND index_type = 'BTREE'";
+        assert_eq!(target.query_bool(lookups).await, Ok(true));
+    }
+}

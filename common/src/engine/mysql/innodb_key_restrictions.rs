@@ -220,7 +220,7 @@ fn avoid_index_name_conflicts(table: &mut TableSchema) {
 }
 
 /// Returns `name`, with a numeric suffix if it is reserved or used by an index of the table.
-fn unused_index_name(table: &TableSchema, name: &str) -> String {
+pub(super) fn unused_index_name(table: &TableSchema, name: &str) -> String {
     let is_free = |name: &String| {
         let lower = name.to_lowercase();
         let mut indexes = table.indexes.iter();

@@ -3,6 +3,7 @@
 mod alter_sequence;
 mod flavor;
 mod innodb_key_restrictions;
+mod long_unique_keys;
 mod normalize_definitions;
 mod object_syntax;
 mod predicate_syntax;

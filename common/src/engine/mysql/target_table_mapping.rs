@@ -5,14 +5,13 @@ use std::collections::BTreeSet;
 
 use super::flavor::is_mariadb;
 use super::innodb_key_restrictions;
+use super::long_unique_keys::{self, KEY_BYTES_MAX};
 use crate::engine::mapping::{column_defaults, foreign_key_types, indexes_and_keys};
 use crate::engine::{MappingContext, MappingDiagnostics, identifiers};
 use crate::schema::{
     CanonicalType, Column, ColumnDefault, Engine, Index, IndexColumn, Omission, TableSchema,
 };
 
-/// Maximum length of an InnoDB index key.
-const KEY_BYTES_MAX: u32 = 3_072;
 const UTF8MB4_CHAR_BYTES: u32 = 4;
 /// The longest VARCHAR that leaves space for other columns in a 65,535-byte row. Longer columns
 /// become LONGTEXT.
@@ -78,6 +77,8 @@ pub(crate) fn finish_tables(
                 PAGE_BYTES_MAX,
             );
         }
+        long_unique_keys::add_lookup_indexes(table);
+        long_unique_keys::hash_long_keys(table, context.version, mapping);
         prefix_long_columns(table);
     }
     let has_collation = |column: &Column| column.collation.as_deref() == Some(collation);
@@ -201,18 +202,33 @@ fn fixed_bytes(canonical: &CanonicalType) -> u32 {
     }
 }
 
-/// Returns the maximum length in characters at which the column fits all its primary, unique and
-/// foreign keys, or `None` if it belongs to none.
+/// Returns the maximum length in characters that the column's keys allow, or `None` if they set no
+/// limit. A unique key sets none for a column that declares more, because it can be hashed.
 fn key_chars_max(table: &TableSchema, referring: &[&TableSchema], column: &str) -> Option<u32> {
+    let unique = table.indexes.iter().filter(|index| index.unique);
+    let max = chars_in_keys(table, referring, unique, column)?;
+    let declared = match table.column(column).map(|column| &column.canonical) {
+        Some(CanonicalType::Text { max_chars }) => *max_chars,
+        Some(CanonicalType::Bytes { max_len }) => max_len.map(|it| it.div_ceil(UTF8MB4_CHAR_BYTES)),
+        _ => None,
+    };
+    if declared.is_some_and(|chars| chars > max) {
+        return chars_in_keys(table, referring, std::iter::empty(), column);
+    }
+    Some(max)
+}
+
+/// Returns the maximum length in characters at which the column fits the primary key, the foreign
+/// keys and `indexes`, or `None` if it belongs to none of them.
+fn chars_in_keys<'a>(
+    table: &'a TableSchema,
+    referring: &[&'a TableSchema],
+    indexes: impl Iterator<Item = &'a Index>,
+    column: &str,
+) -> Option<u32> {
     let mut keys: Vec<Vec<&str>> = vec![table.primary_key.iter().map(String::as_str).collect()];
-    for index in table.indexes.iter().filter(|index| index.unique) {
-        keys.push(
-            index
-                .columns
-                .iter()
-                .map(|column| column.name.as_str())
-                .collect(),
-        );
+    for index in indexes {
+        keys.push(index.columns.iter().map(|it| it.name.as_str()).collect());
     }
     for key in &table.foreign_keys {
         keys.push(key.columns.iter().map(String::as_str).collect());

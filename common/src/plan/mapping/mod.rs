@@ -18,6 +18,7 @@ pub(super) mod patched_definition;
 mod tests;
 mod type_compatibility;
 pub mod types_doc_page;
+mod weakened_columns;
 
 use std::collections::BTreeSet;
 
@@ -118,6 +119,9 @@ pub(super) fn map_planned_tables(
         taken.extend(onto.then(|| to.full_name()));
         let context = MappingContext { onto, ..context };
         case_insensitive::note_differences(from, to, origin.rule, &context, &mut mapping);
+        if !onto && context.from != context.to {
+            weakened_columns::report_shortened((from, to), &origin, spec, &mut mapping);
+        }
         let pair = column_fidelity::TablePair {
             context,
             spec,

@@ -10,18 +10,13 @@ pub(super) mod stored_programs;
 use self::show_create_table_properties::{
     PREFIXED_KEY, extract_ddl_properties, note_omitted_clauses,
 };
-use super::innodb_key_restrictions;
+use super::{innodb_key_restrictions, long_unique_keys};
 use crate::engine::MappingDiagnostics;
-use crate::schema::{
-    CanonicalType, Column, EndpointFacts, Engine, Index, IndexColumn, Omission, TableSchema,
-};
+use crate::schema::{CanonicalType, Column, EndpointFacts, Engine, Index, Omission, TableSchema};
 
 /// The maximum DECIMAL scale in MySQL. MariaDB allows 38.
 const MYSQL_SCALE_MAX: u16 = 30;
-/// The maximum index key length in MySQL.
-const MYSQL_KEY_BYTES: u32 = 3_072;
-/// Length of a hexadecimal SHA-256 hash. Key parts up to this length are not hashed.
-const HASH_BYTES: u32 = 64;
+
 /// Whether a server of this version is MariaDB.
 pub(super) fn is_mariadb(version: &str) -> bool {
     version.contains("MariaDB")
@@ -83,7 +78,7 @@ pub(crate) fn translate_flavor(
         }
         if !to_mariadb {
             innodb_key_restrictions::limit_index_columns(table, false, mapping);
-            hash_long_keys(table, target, mapping);
+            long_unique_keys::hash_long_keys(table, &target.version, mapping);
         }
     }
     if !to_mariadb {
@@ -132,78 +127,6 @@ fn translate_column(
              differ in what they accept as JSON",
             column.name
         ));
-    }
-}
-
-/// Converts unique keys that are too long for MySQL to functional indexes on hashes. MariaDB hashes
-/// such keys implicitly.
-fn hash_long_keys(
-    table: &mut TableSchema,
-    target: &EndpointFacts,
-    mapping: &mut MappingDiagnostics,
-) {
-    let name = table.full_name();
-    let TableSchema {
-        columns, indexes, ..
-    } = table;
-    for index in { indexes.iter_mut() }.filter(|index| index.unique && index.native.is_none()) {
-        let bytes = |part: &IndexColumn| {
-            let column = columns.iter().find(|column| column.name == part.name)?;
-            key_bytes(column, part.prefix)
-        };
-        let lengths: Vec<Option<u32>> = index.columns.iter().map(bytes).collect();
-        let total: u32 = lengths.iter().flatten().sum();
-        if lengths.iter().all(Option::is_some) && total <= MYSQL_KEY_BYTES {
-            continue;
-        }
-        if !version_at_least(target, 8, 0) {
-            mapping.tables.push(format!(
-                "{name}: unique key {} exceeds MySQL's key length limit of {MYSQL_KEY_BYTES} \
-                 bytes",
-                index.name
-            ));
-            continue;
-        }
-        let quoted = |name: &str| format!("`{}`", name.replace('`', "``"));
-        let parts = index.columns.iter().zip(&lengths).map(|(part, bytes)| {
-            let is_binary = { columns.iter() }
-                .any(|column| column.name == part.name && column.collation.is_none());
-            match (bytes, is_binary) {
-                (Some(bytes), _) if *bytes <= HASH_BYTES => quoted(&part.name),
-                (_, true) => format!("(sha2({}, 256))", quoted(&part.name)),
-                // Strings that are equal under the collation have the same weight string.
-                (_, false) => format!("(sha2(weight_string({}), 256))", quoted(&part.name)),
-            }
-        });
-        let parts = parts.collect::<Vec<_>>().join(", ");
-        index.native = Some(format!("UNIQUE KEY {} ({parts})", quoted(&index.name)));
-        mapping.notes.push(format!(
-            "{name}: unique key {} exceeds MySQL's key length limit, so it is created on \
-             hashes of its columns",
-            index.name
-        ));
-    }
-}
-
-/// Returns the maximum size of a column in an index key, or `None` if it is unbounded.
-fn key_bytes(column: &Column, prefix: Option<u32>) -> Option<u32> {
-    let lower = column.native_type.to_ascii_lowercase();
-    let width = match column.charset.as_deref() {
-        None | Some("binary" | "latin1" | "ascii") => 1,
-        Some("utf8" | "utf8mb3") => 3,
-        Some(_) => 4,
-    };
-    let declared = || {
-        let (_, rest) = lower.split_once('(')?;
-        rest.split(')').next()?.parse::<u32>().ok()
-    };
-    let unbounded = lower.contains("text") || lower.contains("blob");
-    let is_long = lower.contains("char") || lower.contains("binary");
-    match (prefix, unbounded, is_long) {
-        (Some(prefix), ..) => Some(prefix * width),
-        (None, true, _) => None,
-        (None, false, true) => Some(declared().unwrap_or(1) * width),
-        (None, false, false) => Some(8),
     }
 }
 
@@ -416,19 +339,6 @@ mod tests {
             .syntax()
             .split_first("'it''s \\' x' ROW_FORMAT");
         assert_eq!(literal, "'it''s \\' x'");
-    }
-
-    #[test]
-    fn key_length_follows_column_type() {
-        let column = |native: &str, charset: Option<&str>| Column {
-            charset: charset.map(str::to_owned),
-            ..Column::new("c", native, CanonicalType::Text { max_chars: None })
-        };
-        let bytes = |native, charset, prefix| key_bytes(&column(native, charset), prefix);
-        assert_eq!(bytes("varchar(1000)", Some("utf8mb4"), None), Some(4_000));
-        assert_eq!(bytes("mediumtext", Some("utf8mb4"), None), None);
-        assert_eq!(bytes("text", Some("latin1"), Some(20)), Some(20));
-        assert_eq!(bytes("bigint(20)", None, None), Some(8));
     }
 
     #[test]
