@@ -99,3 +99,53 @@ async fn cutover_and_reverse() {
 async fn sequences_continue_across_cutover_and_failback() {
     Box::pin(cutover_and_reverse()).await;
 }
+
+const QUEUE: [&str; 4] = [
+    "CREATE SEQUENCE job_ids",
+    "CREATE TABLE job (id bigint PRIMARY KEY DEFAULT nextval('job_ids'), n int)",
+    "INSERT INTO job (n) SELECT generate_series(1, 50)",
+    "DELETE FROM job WHERE id > 2",
+];
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_counter_continues_a_sequence_that_its_column_does_not_own() {
+    let kinds = [Kind::Postgres, Kind::Mariadb, Kind::Sqlite];
+    let lab = TestEnv::new(&kinds).await.expect("available");
+    let source = lab.database(Kind::Postgres, "source").await;
+    source.exec(&QUEUE).await;
+    source
+        .exec(&["CREATE TABLE mail (LIKE job INCLUDING ALL)"])
+        .await;
+    for kind in [Kind::Mariadb, Kind::Sqlite] {
+        let target = lab.database(kind, "target").await;
+        let accept = "changed-results:job_ids";
+        let refused = lab.clone(&source, &target, &[]).run().await;
+        assert!(refused.stderr.contains(accept), "{refused}");
+        lab.copy(&source, &target, &["-t", "job"]).await;
+        target.exec(&["INSERT INTO job (n) VALUES (0)"]).await;
+        let is_new = "SELECT id = 51 FROM job WHERE n = 0";
+        assert_eq!(target.query_bool(is_new).await, Ok(true), "{kind:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cutover_transfers_a_sequence_that_its_column_does_not_own() {
+    let dir = TestDir::new();
+    let pair = DatabasePair::new([Engine::PostgresPrepared, Engine::Mariadb], &dir)
+        .await
+        .expect("available");
+    let (source, target) = (&pair.source, &pair.target);
+    source.exec(&QUEUE).await;
+    let fixture = CutoverFixture::start(dir, &source.url, &target.url, "", &[]).await;
+    source.exec(&["SELECT setval('job_ids', 80)"]).await;
+    fixture.switch("cutover").await;
+    target.exec(&["INSERT INTO job (n) VALUES (0)"]).await;
+    let is_new = "SELECT id = 81 FROM job WHERE n = 0";
+    assert_eq!(target.query_bool(is_new).await, Ok(true));
+    fixture.switch("reverse").await;
+    let next = "SELECT (nextval('job_ids') > 81)::text";
+    assert_eq!(query_strings(source, next).await, ["true"]);
+    let dir = fixture.complete().await;
+    pair.tear_down().await;
+    drop(dir);
+}

@@ -8,6 +8,7 @@ use super::{SequenceValue, Side, reverse_replication_plan};
 use crate::base::error_code::{Code, Failure};
 use crate::base::id::TableNo;
 use crate::plan::{Plan, TablePlan};
+use crate::schema::access_changes::bare_name;
 use crate::schema::{CanonicalType, ColumnDefault};
 
 /// Translates the old side's next sequence values to the tables and columns of side `to`.
@@ -18,9 +19,15 @@ pub fn map_sequence_values(
 ) -> Vec<SequenceValue> {
     let same_engine = plan.source.engine == plan.target.engine;
     let (mut mapped, mut known) = (Vec::new(), BTreeMap::new());
+    let mut standalone: BTreeMap<String, u64> = BTreeMap::new();
     for sequence in sequences {
         let table = sequence.table.and_then(|no| plan.tables.get(no.0 as usize));
         let Some((no, table)) = sequence.table.zip(table) else {
+            // A negative value is stored as its bit pattern, and no counter can continue from it.
+            if i64::try_from(sequence.next).is_ok() {
+                let next = standalone.entry(bare_name(&sequence.name)).or_default();
+                *next = sequence.next.max(*next);
+            }
             // A standalone sequence has the same name on the other side, if it exists there.
             mapped.push(sequence);
             continue;
@@ -35,11 +42,22 @@ pub fn map_sequence_values(
     if same_engine {
         return mapped;
     }
+    let from = if to.is_source() {
+        plan.target.engine
+    } else {
+        plan.source.engine
+    };
     // Engines differ in which columns auto-increment. Some derive the next value from existing rows
     // and have no counter to query.
     for (no, table) in (0u32..).map(TableNo).zip(&plan.tables) {
         let columns = &table_on_side(table, to).columns;
         let has_counter = columns.iter().any(|column| column.auto_increment);
+        let old = table_on_side(table, to.other());
+        let sequence = old.key_sequence(from).filter(|_| has_counter);
+        if let Some(next) = sequence.and_then(|name| standalone.get(&bare_name(name))) {
+            let key = column_name_on_side(table, to, &old.primary_key[0]);
+            known.insert((no, key), *next);
+        }
         for column in columns {
             let next = known.get(&(no, column.name.clone())).copied();
             // The default may draw from a sequence that the column does not own.

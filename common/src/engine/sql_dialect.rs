@@ -73,9 +73,9 @@ pub(crate) trait SqlDialect: Sync {
         true
     }
 
-    /// Whether a default expression takes the next value of a sequence.
-    fn is_sequence_call(&self, _default: &str) -> bool {
-        false
+    /// Returns the SQL name of the sequence whose next value a default expression takes.
+    fn called_sequence<'a>(&self, _default: &'a str) -> Option<&'a str> {
+        None
     }
 
     /// Returns the template of a condition that text has a character outside printable ASCII. The

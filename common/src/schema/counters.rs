@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Column, TableRef, TableSchema};
+use super::{CanonicalType, Column, ColumnDefault, Engine, TableRef, TableSchema};
 
 /// The next values of the target's counters before the job drops or truncates their tables.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -115,7 +115,28 @@ impl LaggingCounter {
     }
 }
 
+impl Column {
+    /// Returns the SQL name of the sequence that is the default of this integer column.
+    pub(crate) fn default_sequence(&self, engine: Engine) -> Option<&str> {
+        match (&self.default, &self.canonical) {
+            (Some(ColumnDefault::Expression(call)), CanonicalType::Int { .. }) => {
+                engine.sql_dialect().called_sequence(call)
+            }
+            _ => None,
+        }
+    }
+}
+
 impl TableSchema {
+    /// Returns the SQL name of the sequence that generates the primary key of a table without a counter
+    /// of its own. [`TableSchema::auto_increment`] then has that sequence's next value.
+    pub fn key_sequence(&self, engine: Engine) -> Option<&str> {
+        match (self.primary_key.as_slice(), self.counter_column()) {
+            ([key], None) => self.column(key)?.default_sequence(engine),
+            _ => None,
+        }
+    }
+
     /// Returns the column whose next value is [`TableSchema::auto_increment`].
     pub fn counter_column(&self) -> Option<&Column> {
         self.columns.iter().find(|column| column.auto_increment)

@@ -142,25 +142,10 @@ fn convert_constant(
 }
 
 /// Makes an integer primary key auto-increment if its default reads a sequence that it does not own.
-pub(crate) fn replace_sequence_default(
-    table: &mut TableSchema,
-    context: &MappingContext<'_>,
-    mapping: &mut MappingDiagnostics,
-) {
+pub(crate) fn replace_sequence_default(table: &mut TableSchema, from: Engine) {
     for column in &mut table.columns {
-        if let (Some(ColumnDefault::Expression(call)), CanonicalType::Int { .. }) =
-            (&column.default, &column.canonical)
-            && !column.auto_increment
-            && table.primary_key == [column.name.as_str()]
-            && context.from.sql_dialect().is_sequence_call(call)
-        {
-            mapping.notes.push(format!(
-                "{}.{}: {call} becomes an auto-increment counter for this table alone, which \
-                 continues after the largest copied value",
-                table.name, column.name
-            ));
-            column.auto_increment = true;
-        }
+        column.auto_increment |=
+            table.primary_key == [column.name.as_str()] && column.default_sequence(from).is_some();
     }
 }
 

@@ -53,7 +53,7 @@ pub(crate) fn finish_tables(
             // A rowid alias auto-increments on the source even without AUTOINCREMENT.
             column.auto_increment |= context.from.dialect().is_row_number(source, &column.name);
         }
-        column_defaults::replace_sequence_default(table, context, mapping);
+        column_defaults::replace_sequence_default(table, context.from);
         restrict_auto_increment(table, mapping);
         for column in &mut table.columns {
             set_charset(column, collation);

@@ -238,11 +238,11 @@ impl SqlDialect for PostgresSql {
         Some("((CAST({0} AS text) COLLATE \"C\" ~ '[^ -~]') IS TRUE)")
     }
 
-    fn is_sequence_call(&self, default: &str) -> bool {
+    fn called_sequence<'a>(&self, default: &'a str) -> Option<&'a str> {
         let name = default
             .strip_prefix("nextval('")
             .and_then(|rest| rest.strip_suffix("'::regclass)"));
-        name.is_some_and(|name| !name.contains('\''))
+        name.filter(|name| !name.contains('\''))
     }
 }
 

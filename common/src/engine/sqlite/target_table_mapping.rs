@@ -32,7 +32,7 @@ pub(crate) fn finish_tables(
         *uses_of.entry(table.name.to_lowercase()).or_default() += 1;
     }
     for (source, table) in sources.iter().zip(tables.iter_mut()) {
-        column_defaults::replace_sequence_default(table, context, mapping);
+        column_defaults::replace_sequence_default(table, context.from);
         let rowid_key = rowid_key(source).map(|column| column.name.clone());
         for column in &mut table.columns {
             restrict_auto_increment(&source.name, column, rowid_key.as_deref(), mapping);

@@ -141,6 +141,10 @@ pub(super) fn map_planned_tables(
         }
         verdicts.push(columns);
     }
+    let pairs = sources.iter().copied().zip(&tables);
+    let created =
+        pairs.filter(|(_, to)| context.from != context.to && !taken.contains(&to.full_name()));
+    weakened_columns::report_shared_sequences(created, context.from, &mut mapping);
     withdraw_omitted_defaults(&converted, &mut mapping);
     rename_native_schemas(&mut tables, &context, spec);
     // Reverse and reload jobs inherit accepted losses, whose columns may be dropped or renamed.

@@ -1,9 +1,11 @@
 //! Finds the columns of newly created tables that would behave differently than on another engine's
 //! source, although every copied value arrives. Each is an omission that the user must accept.
 
+use std::collections::BTreeMap;
+
 use super::casts::{TableOrigin, find_cast};
 use crate::engine::MappingDiagnostics;
-use crate::schema::{CanonicalType, Column, Omission, TableSchema};
+use crate::schema::{CanonicalType, Column, Engine, Omission, TableSchema};
 use crate::spec::job::JobSpec;
 
 fn declared_length(column: &Column) -> Option<u32> {
@@ -34,5 +36,32 @@ pub(super) fn report_shortened(
             let omission = Omission::column_clause("length of", &table, &from.name, declared, note);
             mapping.omit(omission);
         }
+    }
+}
+
+/// Reports each sequence of engine `from` that several counters replace. The pairs are source and
+/// target tables.
+pub(super) fn report_shared_sequences<'a>(
+    tables: impl Iterator<Item = (&'a TableSchema, &'a TableSchema)>,
+    from: Engine,
+    mapping: &mut MappingDiagnostics,
+) {
+    let mut counters: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    for (source, target) in tables {
+        let pairs = source.columns.iter().zip(&target.columns);
+        for (column, _) in pairs.filter(|(_, to)| to.auto_increment && to.default.is_none()) {
+            if let Some(sequence) = column.default_sequence(from) {
+                let name = format!("{}.{}", source.full_name(), column.name);
+                counters.entry(sequence).or_default().push(name);
+            }
+        }
+    }
+    for (sequence, columns) in counters.into_iter().filter(|(_, it)| it.len() > 1) {
+        let columns = columns.join(", ");
+        let note = format!(
+            "{columns} share sequence {sequence}, but get separate counters that issue the same \
+             numbers"
+        );
+        mapping.omit(Omission::new("shared sequence", sequence, &columns, note));
     }
 }

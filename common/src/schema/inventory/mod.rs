@@ -129,9 +129,11 @@ impl Consequence {
             SchemaObject::ROW_SECURITY | "security label" => Consequence::Protection,
             "check" | "primary key" | "check constraint" | "constraint" | "foreign key"
             | "primary key of" => Consequence::Integrity,
-            "parent of" | "MERGE engine of" | "per-group counter of" | "length of" => {
-                Consequence::Results
-            }
+            "parent of"
+            | "MERGE engine of"
+            | "per-group counter of"
+            | "length of"
+            | "shared sequence" => Consequence::Results,
             "index" | "statistics" | "partitioning" | "tablespace" => Consequence::Performance,
             _ if kind.starts_with("comment") => Consequence::Metadata,
             _ => Consequence::Behavior,

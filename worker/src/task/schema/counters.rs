@@ -144,12 +144,14 @@ fn planned_floor<'a>(
     is_current: bool,
 ) -> CounterFloor<'a> {
     // The column may be renamed, or take its default from a sequence that it does not own.
-    let position = table
-        .rows()
-        .columns
-        .iter()
-        .position(|column| column.auto_increment);
-    let column = position.and_then(|position| table.target.columns.get(position));
+    let rows = table.rows();
+    let mut pairs = rows.columns.iter().zip(&table.target.columns);
+    // On another engine, a counter replaces the sequence of the primary key.
+    let has_key_sequence = table.source.counter_column().is_none();
+    let column = pairs.find_map(|(from, to)| {
+        let is_key = has_key_sequence && rows.primary_key == [from.name.as_str()];
+        (from.auto_increment || (is_key && to.auto_increment)).then_some(to)
+    });
     let users = if has_own_series(spec) {
         CounterUsers::Tenants
     } else if spec.target_mode == TargetMode::Append {

@@ -1,12 +1,15 @@
 //! Determines which sequences supply the values of a column.
 
+use std::collections::BTreeMap;
+
 use common::cutover::named_sequences::Sequence;
+use common::schema::{Engine, TableSchema};
 use connector_base::{Result, Role};
 
 use super::sequence_privileges::IS_READABLE;
 use super::table_queries::{USER_SCHEMAS, not_in_extension, query_as};
 use crate::connection::quote::quote_literal;
-use crate::connection::session::{PgEndpoint, PgPurpose};
+use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
 
 /// Matches a default that is a `nextval` call and casts only, and captures the sequence's name. `pg_depend` is not
 /// enough: it has no entry for `nextval('name'::text)`, which schemas from before PostgreSQL 8.1 still use.
@@ -45,4 +48,38 @@ pub(crate) async fn list_sequences(
         not_in_extension("pg_class", "c.oid")
     );
     query_as(&mut session, &sql).await
+}
+
+/// Returns for each table a value above those that its [`TableSchema::key_sequence`] has issued, if the
+/// account can read that sequence.
+pub(crate) async fn key_sequence_values(
+    session: &mut PgSession,
+    tables: &[&TableSchema],
+) -> Result<Vec<Option<u64>>> {
+    let names = Vec::from_iter(tables.iter().map(|it| it.key_sequence(Engine::Postgres)));
+    let literals = Vec::from_iter(names.iter().flatten().map(|name| quote_literal(name)));
+    let mut values: BTreeMap<String, String> = BTreeMap::new();
+    for literals in literals.chunks(100) {
+        let readable = format!(
+            "SELECT c.oid::regclass::text FROM pg_class c WHERE CASE WHEN c.relkind = 'S' THEN \
+             c.oid::regclass::text IN ({}) AND {IS_READABLE} END",
+            literals.join(", ")
+        );
+        let readable = session.rows(&readable).await?.into_iter().flatten();
+        let queries = Vec::from_iter(readable.flatten().map(|name| {
+            let literal = quote_literal(&name);
+            format!(
+                "SELECT {literal}::text, (last_value::numeric + is_called::int)::text FROM {name}"
+            )
+        }));
+        if queries.is_empty() {
+            continue;
+        }
+        for row in session.rows(&queries.join(" UNION ALL ")).await? {
+            let mut cells = row.into_iter().flatten();
+            values.extend(cells.next().zip(cells.next()));
+        }
+    }
+    let next = |name: Option<&str>| values.get(name?)?.parse().ok();
+    Ok(names.into_iter().map(next).collect())
 }

@@ -46,11 +46,8 @@ impl UnreadableSequence {
         let same_engine = spec.target.engine() == Some(Engine::Postgres);
         let is_whole =
             spec.include.is_empty() || (spec.purpose.is_migration() && !spec.shares_tables());
-        let others = self
-            .askers
-            .iter()
-            .chain(self.neighbours.iter().filter(|_| is_whole));
-        let mut related = self.owner.iter().chain(others.filter(|_| same_engine));
+        let neighbours = self.neighbours.iter().filter(|_| same_engine && is_whole);
+        let mut related = self.owner.iter().chain(&self.askers).chain(neighbours);
         related.any(|table| tables.contains(table))
     }
 }

@@ -222,5 +222,8 @@ pub(crate) async fn next_sequence_values(
             &table.name,
         ));
     }
-    tables::read_next_values(&mut session, &relations).await
+    let owned = tables::read_next_values(&mut session, &relations).await?;
+    let others = crate::catalog::sequence_links::key_sequence_values(&mut session, planned).await?;
+    let values = owned.into_iter().zip(others);
+    Ok(values.map(|(owned, other)| owned.or(other)).collect())
 }

@@ -18,6 +18,7 @@ use serde::Deserialize;
 use self::catalog_rows::{ColumnRow, ConstraintRow, RelationRow};
 use self::native_ddl::TableCatalogRows;
 use super::hypertables;
+use super::sequence_links::key_sequence_values;
 use super::sequence_privileges::{self, UnreadableSequence};
 use super::table_queries::{self, CatalogQueries, ENUM_VALUES_QUERY, query_as};
 use super::type_mapping::{PgBaseType, canonical_type, parse_default};
@@ -144,6 +145,7 @@ pub(crate) async fn read_tables(
         }
         columns.retain(|oid, _| parents.contains(oid));
     }
+    add_key_sequence_values(session, &mut found).await?;
     mark_unpublishable_tables(&relations, &mut found);
     if flatten {
         mark_unlogged_partitions(&relations, &mut found);
@@ -152,6 +154,18 @@ pub(crate) async fn read_tables(
         mark_hypertables(session, &mut found).await?;
     }
     Ok(found)
+}
+
+async fn add_key_sequence_values(
+    session: &mut PgSession,
+    found: &mut [CatalogTable],
+) -> Result<()> {
+    let tables = Vec::from_iter(found.iter().map(|found| &found.table));
+    let values = key_sequence_values(session, &tables).await?;
+    for (CatalogTable { table, .. }, next) in found.iter_mut().zip(values) {
+        table.auto_increment = table.auto_increment.or(next);
+    }
+    Ok(())
 }
 
 async fn mark_hypertables(session: &mut PgSession, tables: &mut [CatalogTable]) -> Result<()> {
