@@ -212,10 +212,23 @@ async fn choices_keep_schema_versions_and_invent_no_keys() {
         "CREATE TABLE alembic_version (v bytea); INSERT INTO alembic_version VALUES ('own');
         CREATE TABLE search (page int NOT NULL UNIQUE, body text); CREATE TABLE t (n int)";
     let job = Migration::new((Sqlite, source), (Postgres, target)).await;
+    // These tables hold data, although their names resemble those of schema history.
+    for (side, id) in [(&job.source, 1), (&job.target, 2)] {
+        for table in ["block_schema", "migrations"] {
+            let create = format!("CREATE TABLE {table} (id int PRIMARY KEY, version text)");
+            let insert = format!("INSERT INTO {table} VALUES ({id}, 'a')");
+            side.exec(&[create, insert]).await;
+        }
+    }
     job.assess(&[]).await;
     job.enable_choices();
     job.run_job("clone", &[]).await.expect_ok();
-    assert_true(&job.target, &["v = 'own' FROM alembic_version"]).await;
+    let expected = [
+        "v = 'own' FROM alembic_version",
+        "id = 1 FROM block_schema",
+        "id = 1 FROM migrations",
+    ];
+    assert_true(&job.target, &expected).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -220,20 +220,13 @@ fn incomplete_scan(failure: Failure) -> Check {
 fn target_findings(given: &JobSpec, input: &AssessmentInput) -> Vec<Finding> {
     let tables = &input.loaded_tables;
     let mode = (input.spec.target_mode != given.target_mode).then(|| existing_tables(tables));
-    let has_source_name = |it: &Finding| {
-        input
-            .catalog
-            .tables
-            .iter()
-            .any(|table| table.schema.full_name() == it.table)
+    let is_history = |table: &&OverwrittenTable| {
+        let mut sources = input.catalog.tables.iter().map(|source| &source.schema);
+        table.rows > 0
+            && sources.any(|source| source.full_name() == table.name && is_schema_history(source))
     };
     mode.into_iter()
-        .chain(
-            tables
-                .iter()
-                .filter_map(schema_history)
-                .filter(has_source_name),
-        )
+        .chain(tables.iter().filter(is_history).map(schema_history))
         .collect()
 }
 
@@ -261,22 +254,20 @@ fn existing_tables(tables: &[OverwrittenTable]) -> Finding {
     }
 }
 
-/// Warns of replacing a table in which the application seems to record its schema version. The
-/// source's version describes another schema, and many applications then refuse to start.
-fn schema_history(table: &OverwrittenTable) -> Option<Finding> {
-    (table.rows > 0 && is_schema_history(&table.name)).then(|| {
-        let description = "the target's rows seem to record the version of its own schema";
-        Finding::new(
-            "schema-history",
-            Severity::Warning,
-            (&table.name, ""),
-            description,
-        )
-        .with_choice(
-            Resolution::ExcludeTable,
-            "the target keeps its rows, and the source's are not copied",
-        )
-    })
+/// Warns of replacing a table in which the application records its schema version. The source's
+/// version describes another schema, and many applications then refuse to start.
+fn schema_history(table: &OverwrittenTable) -> Finding {
+    let description = "the target's rows record the version of its own schema";
+    Finding::new(
+        "schema-history",
+        Severity::Warning,
+        (&table.name, ""),
+        description,
+    )
+    .with_choice(
+        Resolution::ExcludeTable,
+        "the target keeps its rows, and the source's are not copied",
+    )
 }
 
 fn summary(assessment: &Assessment) -> Check {

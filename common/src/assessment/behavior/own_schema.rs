@@ -6,30 +6,59 @@ use crate::assessment::decision::{Decision, JobSetting, list_names};
 use crate::assessment::finding::{Finding, Severity};
 use crate::assessment::scan_result::Resolution;
 use crate::plan::{Plan, TablePlan};
-use crate::schema::CanonicalType as T;
+use crate::schema::{CanonicalType as T, TableSchema};
 use crate::spec::job::JobSpec;
 
-const HISTORY_SUFFIXES: [&str; 14] = [
-    "_schema",
+/// The history tables whose names only a migration tool uses, in lower case.
+const HISTORY_TABLES: [&str; 20] = [
+    "__diesel_schema_migrations",
+    "__drizzle_migrations",
+    "__efmigrationshistory",
+    "_prisma_migrations",
+    "_sqlx_migrations",
     "alembic_version",
-    "background_updates",
+    "applied_module_schemas",
+    "applied_schema_deltas",
     "databasechangelog",
-    "db_version",
-    "dbversion",
-    "migration_versions",
-    "migrations",
-    "migrationshistory",
-    "module_schemas",
+    "django_migrations",
+    "doctrine_migration_versions",
+    "flyway_schema_history",
+    "goose_db_version",
+    "knex_migrations",
+    "mikro_orm_migrations",
+    "oc_migrations",
+    "pgmigrations",
     "schema_compat_version",
-    "schema_deltas",
-    "schema_history",
-    "schema_version",
+    "schema_migrations",
+    "seaql_migrations",
 ];
 
-/// Returns whether a table's name suggests that it records the version of the schema.
-pub fn is_schema_history(table: &str) -> bool {
-    let name = table.to_lowercase();
-    HISTORY_SUFFIXES.iter().any(|it| name.ends_with(it))
+/// The history tables whose names an application may use for its data, each with all its columns in
+/// alphabetical order.
+const HISTORY_DEFINITIONS: [(&str, &str); 4] = [
+    // Laravel and TypeORM
+    ("migrations", "batch id migration"),
+    ("migrations", "id name timestamp"),
+    // Synapse
+    (
+        "background_updates",
+        "depends_on ordering progress_json update_name",
+    ),
+    ("schema_version", "lock upgraded version"),
+];
+
+/// Returns whether a known migration tool records the version of the schema in `table`. The job may
+/// exclude such a table, so a similar name is not enough.
+pub fn is_schema_history(table: &TableSchema) -> bool {
+    let name = table.name.to_lowercase();
+    let declared = table.columns.iter().filter(|column| !column.is_implicit);
+    let mut columns = Vec::from_iter(declared.map(|column| column.name.to_lowercase()));
+    columns.sort();
+    let columns = columns.join(" ");
+    HISTORY_TABLES.contains(&name.as_str())
+        || HISTORY_DEFINITIONS
+            .iter()
+            .any(|known| known.0 == name && known.1 == columns)
 }
 
 /// Advises the application's own schema if it manages its schema, or the translation lacks parts.
@@ -39,9 +68,8 @@ pub(crate) fn advise(spec: &JobSpec, plan: &Plan) -> Option<Decision> {
     }
     let tables = plan.tables.iter().map(|it| &it.source);
     // Alone, this name is too common to advise excluding the table.
-    let history = tables.filter(|it| {
-        is_schema_history(&it.name) || (it.name == "version" && it.columns.len() <= 2)
-    });
+    let history = tables
+        .filter(|it| is_schema_history(it) || (it.name == "version" && it.columns.len() <= 2));
     let mut subjects = Vec::from_iter(history.map(|it| it.full_name()));
     let mut reasons = Vec::new();
     let mut note = |reason: &str, names: &[String]| {
