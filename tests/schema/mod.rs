@@ -22,3 +22,4 @@ mod storage_engines;
 mod table_definitions;
 mod target_exposure;
 mod unique_keys;
+mod violated_checks;

@@ -17,6 +17,7 @@ use crate::catalog::type_mapping::select_expression;
 use crate::connection::quote::{database_of, quote_ident, table_name, text_literal};
 use crate::connection::session::{MysqlServerInfo, MysqlSession, SQL_MODE, SQL_MODE_LAX};
 use crate::load::MysqlTableLoader;
+use crate::load::source_checks::CHECKS_ON;
 
 /// Maximum number of keys per statement if the key has an index. With too many keys, the range
 /// optimizer falls back to a full table scan.
@@ -95,12 +96,7 @@ impl MysqlTableApplier {
                 may_scan: key.is_empty() || key != plan.rows().primary_key,
                 needs_unique_check: false,
             },
-            loader: MysqlTableLoader::with_target_only(
-                database,
-                &plan.target,
-                plan.form,
-                target_only,
-            ),
+            loader: MysqlTableLoader::new(database, plan, target_only),
             matcher,
             mariadb: server.mariadb,
             galera: server.galera,
@@ -225,14 +221,18 @@ impl MysqlTableApplier {
             SQL_MODE
         };
         let has_generated = self.loader.has_generated_columns;
-        let is_needed = has_generated || invalid_enums > 0;
-        let set = |mode: &str, notes: u8| {
-            is_needed.then(|| format!("SET SESSION sql_mode = '{mode}', sql_notes = {notes}"))
+        let checks = self.loader.checks_setting.as_deref();
+        let checks = checks.filter(|_| self.mariadb);
+        let is_needed = has_generated || invalid_enums > 0 || checks.is_some();
+        let set = |mode: &str, notes: u8, checks: Option<&str>| {
+            let checks = checks.map_or(String::new(), |setting| format!(", {setting}"));
+            is_needed
+                .then(|| format!("SET SESSION sql_mode = '{mode}', sql_notes = {notes}{checks}"))
         };
         OperationSql {
-            before: set(mode, u8::from(!has_generated)),
+            before: set(mode, u8::from(!has_generated), checks),
             statement,
-            after: set(SQL_MODE, 1),
+            after: set(SQL_MODE, 1, checks.and(Some(CHECKS_ON))),
             warnings: invalid_enums,
         }
     }

@@ -29,6 +29,7 @@ use crate::catalog::type_mapping::{self, TypeClass, normalize_type};
 use crate::connection::quote::{database_of, quote_ident, table_name, text_literal};
 use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
 use crate::load::metadata_tables;
+use crate::load::source_checks::preserved_checks;
 
 const TABLE_EXISTS: u16 = 1050;
 
@@ -51,6 +52,7 @@ pub(crate) async fn run_ddl_task(host: &MysqlHost, work: DdlRequest) -> Result<(
         None => sql_builder::objects_database(database, &work.tables),
     };
     let tables = Vec::from_iter(work.task_tables()?.iter().map(|table| &table.target));
+    disable_checks(&mut ddl.session, &work).await?;
     match work.kind.first_member() {
         TaskKind::Create => create_all(&mut ddl, host, &work, objects_db).await?,
         TaskKind::Index { .. } | TaskKind::EarlyIndexes { .. } => {
@@ -88,6 +90,22 @@ pub(crate) async fn run_ddl_task(host: &MysqlHost, work: DdlRequest) -> Result<(
             let what = format!("task {} is not a DDL task for the target", other.name());
             return Err(Error::permanent(Code::Internal, what));
         }
+    }
+    Ok(())
+}
+
+/// Disables CHECK constraints for a task that alters loaded tables, and adds no such constraint. An
+/// ALTER TABLE that copies a table would reject the rows that violate one on the source.
+async fn disable_checks(session: &mut MysqlSession, work: &DdlRequest) -> Result<()> {
+    let alters_loaded_tables = matches!(
+        work.kind.first_member(),
+        TaskKind::Index { .. } | TaskKind::EarlyIndexes { .. } | TaskKind::ForeignKeys { .. }
+    );
+    let has_checks = |table: &TablePlan| !preserved_checks(table).is_empty();
+    if alters_loaded_tables && session.info.mariadb && work.tables.iter().any(has_checks) {
+        session
+            .run("SET SESSION check_constraint_checks = 0")
+            .await?;
     }
     Ok(())
 }

@@ -17,11 +17,13 @@ pub(crate) mod metadata_tables;
 pub(crate) mod partition_writer;
 pub(crate) mod prepared_transaction_recovery;
 mod silent_coercion_checks;
+pub(crate) mod source_checks;
 
 use std::sync::Arc;
 
 use common::base::error_code::{Code, ErrorClass, Failure, ServerCode};
 use common::base::limits;
+use common::plan::TablePlan;
 use common::row::batch::RowBatch;
 use common::schema::{CellForm, Column, TableSchema};
 use connector_base::{Error, Result};
@@ -71,6 +73,8 @@ pub struct MysqlTableLoader {
     /// Whether rows are native and the table has generated columns. Rounding notes are then
     /// harmless: they come from generated values, which equal those on the source.
     pub(crate) has_generated_columns: bool,
+    /// See [`source_checks::checks_setting`]. Only MariaDB has this setting.
+    pub(crate) checks_setting: Option<String>,
 }
 
 fn load_column(column: &Column, table: &TableSchema, form: CellForm) -> LoadColumn {
@@ -100,17 +104,9 @@ async fn set_non_strict(session: &mut MysqlSession, lax: bool) -> Result<()> {
 }
 
 impl MysqlTableLoader {
-    pub fn new(database: &str, table: &TableSchema, form: CellForm) -> MysqlTableLoader {
-        MysqlTableLoader::with_target_only(database, table, form, &[])
-    }
-
     /// Returns a loader of rows that end with values of `target_only` in native form.
-    pub(crate) fn with_target_only(
-        database: &str,
-        table: &TableSchema,
-        form: CellForm,
-        target_only: &[Column],
-    ) -> MysqlTableLoader {
+    pub fn new(database: &str, plan: &TablePlan, target_only: &[Column]) -> MysqlTableLoader {
+        let (table, form) = (&plan.target, plan.form);
         let columns: Vec<&Column> = table.copied_columns().chain(target_only).collect();
         let target = table_name(database, table);
         let copied = table.copied_columns().map(|c| load_column(c, table, form));
@@ -163,21 +159,32 @@ impl MysqlTableLoader {
             fields,
             has_generated_columns: form == CellForm::Native
                 && table.columns.len() + target_only.len() > columns.len(),
+            checks_setting: source_checks::checks_setting(database, plan),
         }
     }
 
-    /// Suppresses rounding notes from generated columns until [`Self::restore_session`].
+    /// Suppresses rounding notes from generated columns, and the source's CHECK constraints, until
+    /// [`Self::restore_session`].
     pub(crate) async fn configure_session(&self, session: &mut MysqlSession) -> Result<()> {
         if self.has_generated_columns {
             session.run("SET SESSION sql_notes = 0").await?;
         }
+        if let Some(setting) = &self.checks_setting
+            && session.info.mariadb
+        {
+            session.run(&format!("SET SESSION {setting}")).await?;
+        }
         Ok(())
     }
 
-    /// Enables rounding notes again, because in other tables they mean that a value was changed.
+    /// Enables checks and rounding notes again. In other tables, a note means that a value was changed.
     pub(crate) async fn restore_session(&self, session: &mut MysqlSession) -> Result<()> {
         if self.has_generated_columns {
             session.run("SET SESSION sql_notes = 1").await?;
+        }
+        if self.checks_setting.is_some() && session.info.mariadb {
+            let restore = format!("SET SESSION {}", source_checks::CHECKS_ON);
+            session.run(&restore).await?;
         }
         Ok(())
     }

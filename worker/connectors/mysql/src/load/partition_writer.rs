@@ -51,7 +51,7 @@ pub(crate) fn open_writer(
         job: txn.job.clone(),
         loaders: tables
             .iter()
-            .map(|(_, table)| MysqlTableLoader::new(&host.database, &table.target, table.form))
+            .map(|(_, table)| MysqlTableLoader::new(&host.database, table, &[]))
             .collect(),
         current: 0,
         bulk: None,

@@ -13,7 +13,8 @@ const MESSAGES: RowCheckMessages = RowCheckMessages {
     singular_verb: "violates",
     none_found: "found no row that violates a foreign key or CHECK constraint",
     consequence: "rows that violate a foreign key are copied, and the target enforces that key only \
-         for new rows; rows that violate a migrated CHECK constraint are rejected, and the \
+         for new rows; so are rows that violate a CHECK constraint, from MariaDB to MariaDB or into \
+         SQLite; if the table is converted or transformed, or the target has other constraints, the \
          job fails: fix the rows first, or exclude the table with -x",
 };
 

@@ -35,6 +35,7 @@ use crate::ddl::leased_session::{MysqlDdlSession, with_table_context};
 use crate::ddl::table_lookup::{RELATION_KIND, look_up};
 use crate::ddl::{indexes_and_keys, schema_tasks, sql_builder};
 use crate::error::TABLE_DENIED;
+use crate::load::source_checks::preserved_checks;
 
 /// Server errors for a change that a foreign key or a CHECK constraint prevents. The planned ones are
 /// absent by then, so only the target has the constraint.
@@ -95,7 +96,10 @@ async fn run_statement(
         format!("SET SESSION sql_mode = '{mode}' /*M! , check_constraint_checks = {checks} */")
     };
     // MariaDB's JSON constraint comes with the type, possibly before the updates that make rows valid.
-    let is_lenient = table.is_synced || statement.contains("json_valid(");
+    // Rows may also violate any constraint that the source has added without checks.
+    let is_lenient = table.is_synced
+        || statement.contains("json_valid(")
+        || !preserved_checks(&table.after).is_empty();
     if is_lenient {
         let mode = if table.is_synced {
             SQL_MODE_LAX
