@@ -1,9 +1,11 @@
 //! Rows that violate a constraint of their own source arrive, and the target enforces that constraint
 //! afterwards.
 
-use test_support::processes::sterna_command::{Sterna, short_wait};
+use test_support::processes::sterna_command::{Sterna, TestDir, short_wait};
 use test_support::test_env::{Database, Kind, TestEnv};
 use test_support::wait::until;
+
+use crate::cutover::fixture::CutoverFixture;
 
 async fn until_true(side: &Database, query: &str) {
     until(query, short_wait(), || async {
@@ -63,4 +65,36 @@ async fn mariadb_rows_arrive_unless_the_target_has_its_own_check() {
     let refused = env.clone(&source, &stricter, &["--target-mode", "truncate"]);
     assert_ne!(refused.run().await.code, 0);
     until_true(&stricter, "SELECT count(*) = 0 FROM account").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rows_that_violate_a_domain_are_replicated_back() {
+    let env = TestEnv::new(&[Kind::Postgres]).await.expect("available");
+    let source = env.database(Kind::Postgres, "src").await;
+    let target = env.database(Kind::Postgres, "tgt").await;
+    source
+        .exec(&[
+            "CREATE DOMAIN email AS varchar(20)",
+            "CREATE TABLE account (mail email PRIMARY KEY, other email, logins int)",
+            "INSERT INTO account VALUES ('a', 'unknown', 0), ('b', NULL, 0), ('c', 'unknown', 0)",
+            "ALTER DOMAIN email ADD CONSTRAINT has_at CHECK (VALUE LIKE '%@%') NOT VALID",
+        ])
+        .await;
+    let urls = (source.url.as_str(), target.url.as_str());
+    let job = CutoverFixture::start_with(TestDir::new(), urls, "", &[], &[]).await;
+    job.switch("cutover").await;
+    target
+        .exec(&[
+            "DELETE FROM account WHERE mail = 'b'",
+            "UPDATE account SET other = 'c@d' WHERE mail = 'c'",
+            "UPDATE account SET logins = 1",
+        ])
+        .await;
+    let rows = "SELECT string_agg(concat(mail, other, logins), ' ' ORDER BY mail) = 'aunknown1 cc@d1' FROM account";
+    until_true(&source, rows).await;
+    for side in [&source, &target] {
+        let invalid = "INSERT INTO account VALUES ('d', NULL, 0)";
+        assert!(side.query_bool(invalid).await.is_err());
+    }
+    job.complete().await;
 }

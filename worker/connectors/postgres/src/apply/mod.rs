@@ -6,3 +6,4 @@ mod foreign_key_row_lookup;
 mod reload_table_swap;
 pub(crate) mod row_conditions;
 mod table_applier;
+mod unvalidated_domains;

@@ -155,6 +155,15 @@ impl RowMatcher {
         }
     }
 
+    /// Casts the values that are compared with `column` to another type than the column's own.
+    pub(crate) fn compare_as(&mut self, column: &str, native_type: &str) {
+        for part in &mut self.columns {
+            if part.field.name == column {
+                part.r#type = native_type.to_owned();
+            }
+        }
+    }
+
     /// Also matches a target-only column, which follows the others in a row.
     pub(crate) fn push_column(&mut self, field: CopyField, r#type: String) {
         self.positions.push(self.columns.len());

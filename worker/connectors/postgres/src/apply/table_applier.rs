@@ -16,6 +16,7 @@ use connector_base::{Error, Result};
 use serde::Deserialize;
 
 use super::row_conditions::{RowMatcher, cell_literal};
+use super::unvalidated_domains::{COLUMNS_QUERY, UnvalidatedDomain};
 use crate::catalog::table_queries::query_as;
 use crate::connection::copy_format::column_codec::CopyCodec;
 use crate::connection::copy_format::text_copy::CopyField;
@@ -38,6 +39,7 @@ pub(super) struct TableApplier {
     layout: TableLayout,
     /// Columns declared GENERATED ALWAYS AS IDENTITY, which UPDATE cannot set.
     identity_columns: Vec<String>,
+    domains: Vec<UnvalidatedDomain>,
     /// The name and type of each writable column that the job does not copy.
     target_only: Vec<(String, String)>,
     /// Whether rows include the `target_only` columns.
@@ -56,6 +58,7 @@ struct TargetTableRow {
     indexed: Vec<String>,
     /// The name and type of each column that is not generated.
     writable: Vec<(String, String)>,
+    domains: Vec<UnvalidatedDomain>,
 }
 
 /// Returns the query for one [`TargetTableRow`] per table, in order, even if a table is missing.
@@ -73,7 +76,7 @@ fn target_tables_query(tables: &[CopyInSpec]) -> String {
          i.indisvalid AND i.indpred IS NULL AND m.amname IN ('btree', 'hash')) AS indexed, \
          ARRAY(SELECT json_build_array(a.attname, format_type(a.atttypid, a.atttypmod)) FROM \
          pg_catalog.pg_attribute a WHERE a.attrelid = r AND a.attnum > 0 AND NOT a.attisdropped \
-         AND a.attgenerated = '' ORDER BY a.attnum) AS writable FROM \
+         AND a.attgenerated = '' ORDER BY a.attnum) AS writable, ARRAY({COLUMNS_QUERY}) AS domains FROM \
          unnest(ARRAY[{}]::text[]) WITH ORDINALITY n(name, no), to_regclass(n.name) r ORDER BY n.no",
         names.collect::<Vec<_>>().join(", ")
     )
@@ -98,7 +101,10 @@ impl TableApplier {
     }
 
     fn new(plan: &TablePlan, load: CopyInSpec, row: TargetTableRow) -> TableApplier {
-        let matcher = RowMatcher::from_plan(plan, &load.fields, &row.indexed);
+        let mut matcher = RowMatcher::from_plan(plan, &load.fields, &row.indexed);
+        for domain in &row.domains {
+            matcher.compare_as(&domain.column, &domain.base_type);
+        }
         let partitioned = row.partitioned || plan.target.is_hypertable();
         let only = if partitioned { "" } else { "ONLY " };
         let mut target_only = row.writable;
@@ -121,6 +127,7 @@ impl TableApplier {
             relation: format!("{only}{}", load.relation),
             partitioned,
             identity_columns: row.identity_columns,
+            domains: row.domains,
             load: Arc::new(load),
         }
     }
@@ -219,6 +226,15 @@ impl TableApplier {
         Ok(())
     }
 
+    /// Returns an assignment of an UPDATE, and adds what it requires of the row to `condition`.
+    fn assignment(&self, column: &str, value: &str, condition: &mut String) -> String {
+        let Some(domain) = self.domains.iter().find(|domain| domain.column == column) else {
+            return format!("{} = {value}", ident(column));
+        };
+        condition.push_str(&domain.length_condition(value));
+        domain.assignment(value)
+    }
+
     /// Updates whole rows. A row whose identity column would change does not match.
     fn update_sql(&self, rows: &[RowCells<'_>]) -> Result<String> {
         let mut fields = Vec::from_iter(&self.load.fields);
@@ -226,7 +242,7 @@ impl TableApplier {
         let mut condition = self.matcher.join_condition() + self.scope.as_str();
         for (at, field) in fields.iter().enumerate() {
             aliases.push(format!("c{at}"));
-            let equation = format!("{} = v.c{at}", ident(&field.name));
+            let equation = self.assignment(&field.name, &format!("v.c{at}"), &mut condition);
             if self.identity_columns.contains(&field.name) {
                 condition.push_str(&format!(" AND t.{equation}"));
             } else {
@@ -256,7 +272,7 @@ impl TableApplier {
 
     fn patch_sql(&self, patch: &RowPatch) -> Result<String> {
         let key = patch_key(patch);
-        let (relation, condition) = (
+        let (relation, mut condition) = (
             &self.relation,
             self.matcher.key_condition(&key)? + self.scope.as_str(),
         );
@@ -282,7 +298,7 @@ impl TableApplier {
             } else {
                 &mut assignments
             };
-            list.push(format!("{} = {value}", ident(name)));
+            list.push(self.assignment(name, value, &mut condition));
         }
         let (update, returning) = match assignments.is_empty() {
             true => (format!("SELECT FROM {relation} AS t"), ""),
