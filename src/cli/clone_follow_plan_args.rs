@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use clap::{Args, ValueEnum};
 use common::plan::loss_acceptance::LossAcceptance;
 use common::row::conversion::Zone;
+use common::spec::name_rule::NameRule;
 use common::spec::transform_rules::TypeCast;
 
 use super::help_text::heading;
@@ -69,6 +70,11 @@ pub struct JobArgs {
     #[arg(long = "map-schema", value_name = "FROM=TO", value_parser = parse_schema_mapping)]
     #[arg(help_heading = heading::MAPPING)]
     pub schemas: Vec<(String, String)>,
+    /// Convert the names of tables, views and columns to `lower` or `snake_case` (between engines
+    /// only)
+    #[arg(long, value_name = "RULE", value_parser = NameRule::parse)]
+    #[arg(help_heading = heading::MAPPING)]
+    pub name_rule: Option<NameRule>,
     /// Copy PostgreSQL large objects even with table patterns or rules
     #[arg(long, help_heading = heading::SELECTION)]
     pub large_objects: bool,

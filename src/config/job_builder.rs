@@ -208,6 +208,7 @@ pub fn apply_options(args: &JobArgs, spec: &mut JobSpec) {
         spec.set_case_insensitive_type(type_name);
     }
     spec.schema_map.extend(args.schemas.iter().cloned());
+    spec.name_rule = args.name_rule.or(spec.name_rule);
     spec.overwrite_active_target |= args.overwrite_active_target;
     spec.start_scheduled_jobs |= args.start_scheduled_jobs;
     spec.throttle.governor &= !args.no_governor;

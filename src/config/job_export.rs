@@ -76,6 +76,7 @@ fn option_keys(spec: &JobSpec) -> Vec<(&'static str, serde_json::Value)> {
         ("case_insensitive", json!(spec.case_insensitive_type())),
         ("source_encoding", json!(spec.source_encoding)),
         ("schema_map", spec.schema_map.iter().cloned().collect()),
+        ("name_rule", json!(spec.name_rule)),
         ("large_objects", json!(spec.large_objects)),
         ("grants", json!(spec.grants)),
         ("start_scheduled_jobs", json!(spec.start_scheduled_jobs)),

@@ -2,6 +2,7 @@
 
 mod case_insensitive;
 mod hiding;
+mod name_rule;
 mod rules;
 mod scope;
 mod sequences;

@@ -161,6 +161,7 @@ fn invert(table: &TablePlan, known: Option<&TablePlan>) -> TablePlan {
     let mut rule = TableRule {
         table: source.full_name(),
         rename: (source.name != table.source.name).then(|| table.source.name.clone()),
+        renames_in_expressions: table.rule.iter().any(|rule| rule.renames_in_expressions),
         ..TableRule::default()
     };
     for column in &table.source.columns {

@@ -10,11 +10,13 @@ use crate::base::error_code::{Code, Failure};
 use crate::row::conversion::Conversion;
 use crate::schema::table_index::TableIndex;
 use crate::schema::{
-    CanonicalType, Catalog, ExistingObjects, GeneratedExpression, Omission, TableSchema,
+    CanonicalType, Catalog, Engine, ExistingObjects, GeneratedExpression, Omission, TableSchema,
 };
 
 use crate::sql::translate::{Purpose, Server, TimeZones, Translator};
-use crate::transform::table_schema::{TransformedTables, fill_generated_expressions};
+use crate::transform::table_schema::{
+    TransformedTables, fill_generated_expressions, with_new_names,
+};
 
 /// The expressions of one table's generated columns, by source name.
 type Expressions = BTreeMap<String, GeneratedExpression>;
@@ -63,7 +65,8 @@ impl GeneratedColumns {
         for (table, expressions) in plan.tables.iter_mut().zip(self.0) {
             let name = table.source.full_name();
             let found = find_existing_table(&table.target, &existing, &plan.target);
-            for (column, source) in in_dependency_order(&translator, table, &expressions) {
+            let renamed = with_row_names(table, &expressions, plan.source.engine);
+            for (column, source) in in_dependency_order(&translator, table, &renamed) {
                 let Some(position) = row_position(table, column) else {
                     continue;
                 };
@@ -86,10 +89,11 @@ impl GeneratedColumns {
                         &translator,
                         table,
                         (position, source),
-                        &expressions,
+                        &renamed,
                         is_restricted,
                     ),
                 };
+                let source = &expressions[column];
                 match computed {
                     Ok((computed, caveats)) => {
                         plan.notes
@@ -117,6 +121,23 @@ impl GeneratedColumns {
         }
         Ok(())
     }
+}
+
+/// Returns the expressions with the column names of [`TablePlan::rows`], if the table's rule renames
+/// columns in expressions.
+fn with_row_names(table: &TablePlan, expressions: &Expressions, engine: Engine) -> Expressions {
+    let mut renamed = expressions.clone();
+    if let Some(rule) = table
+        .rule
+        .as_ref()
+        .filter(|rule| rule.renames_in_expressions)
+    {
+        for generated in renamed.values_mut() {
+            generated.expression =
+                with_new_names(rule, &table.source.name, &generated.expression, engine);
+        }
+    }
+    renamed
 }
 
 fn omitted_expression(
@@ -157,7 +178,12 @@ fn in_dependency_order<'a>(
     );
     let mut ordered = Vec::new();
     while !waiting.is_empty() {
-        let is_waiting = |name: &String| waiting.iter().any(|((column, _), _)| *column == name);
+        let is_waiting = |name: &String| {
+            let name = table.source_name(name);
+            waiting
+                .iter()
+                .any(|((column, _), _)| column.as_str() == name)
+        };
         let ready = waiting
             .iter()
             .position(|(_, inputs)| !inputs.iter().any(is_waiting));
@@ -202,11 +228,12 @@ fn translate(
         is_foreign_key(name) || target.column(name).is_some_and(|it| it.auto_increment)
     };
     let is_changed = |name: &String| table.changes_meaning(name);
+    let is_generated = |name: &String| generated.contains_key(table.source_name(name));
     let is_uncomputed = |name: &String| {
-        generated.contains_key(name) && target.column(name).is_none_or(|it| it.generated.is_none())
+        is_generated(name) && target.column(name).is_none_or(|it| it.generated.is_none())
     };
     let is_later = |name: &String| {
-        generated.contains_key(name) && target.columns[position..].iter().any(|it| it.name == *name)
+        is_generated(name) && target.columns[position..].iter().any(|it| it.name == *name)
     };
     let obstacles = [
         (
@@ -284,8 +311,12 @@ impl TablePlan {
             .columns
             .iter()
             .any(|it| it.column == name && !it.keeps_meaning());
-        rule.is_some_and(|it| it.rename.is_some() || it.stored_as.is_some() || it.changes_values())
-            || (is_converted && self.time_zone_name(name).is_none())
+        let follows_renames = self.rule.iter().any(|rule| rule.renames_in_expressions);
+        rule.is_some_and(|it| {
+            (it.rename.is_some() && !follows_renames)
+                || it.stored_as.is_some()
+                || it.changes_values()
+        }) || (is_converted && self.time_zone_name(name).is_none())
     }
 
     /// Makes the column at `position` of the rows generated on both sides, so that it is not copied.

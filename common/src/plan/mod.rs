@@ -454,8 +454,8 @@ pub fn build_plan_among(
     finish_partitioning(plan, heaps, spec, writers)
 }
 
-/// Returns the job with the filters of table partitions and shards, and the renames that match
-/// existing tables.
+/// Returns the job with the filters of table partitions and shards, and the renames that follow from
+/// its name rule or match existing tables.
 fn with_derived_rules(
     spec: &JobSpec,
     catalog: &Catalog,
@@ -466,12 +466,17 @@ fn with_derived_rules(
     let mut spec = spec.clone();
     scope::inherit_filters(&mut spec, catalog.source.engine, &sources, others)?;
     scope::add_shard_filters(&mut spec, catalog.source.engine, &sources, others)?;
-    Ok(naming::add_case_renames(
-        &spec,
-        &sources,
-        existing,
-        (catalog.source.engine, catalog.target.engine),
-    ))
+    let engines = (catalog.source.engine, catalog.target.engine);
+    let mut spec = naming::add_case_renames(&spec, &sources, existing, engines);
+    if spec.name_rule.is_some() {
+        // The `others` are mapped again, and their casts and accepted losses need their renames.
+        let names = BTreeSet::from_iter(sources.iter().map(|table| table.full_name()));
+        let rest = others.iter().map(|table| &table.source);
+        let rest = Vec::from_iter(rest.filter(|table| !names.contains(&table.full_name())));
+        spec = with_planned_rules(&spec, others, &rest);
+        naming::check_name_rule(&spec, catalog, &rest)?;
+    }
+    Ok(spec)
 }
 
 /// Chooses hash classes, page ranges and table groups, which depend on the rest of the plan.

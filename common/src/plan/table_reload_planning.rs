@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::data_loss::Loss;
 use super::loss_acceptance::LossAcceptance;
-use super::{Plan, TablePlan};
+use super::{Plan, TablePlan, naming};
 use crate::base::error_code::Failure;
 use crate::base::glob_pattern::{Pattern, escape};
 use crate::base::id::TableNo;
@@ -132,7 +132,7 @@ impl Plan {
     /// Returns `spec` with its rules under the names that their tables and columns have in this plan.
     pub fn with_current_names(&self, spec: &JobSpec) -> JobSpec {
         let mut spec = spec.clone();
-        if spec.rules.is_empty() {
+        if spec.rules.is_empty() && spec.name_rule.is_none() {
             return spec;
         }
         let stated = std::mem::take(&mut spec.rules);
@@ -166,7 +166,8 @@ impl Plan {
             }
             spec.rules.push(rule);
         }
-        spec
+        let sources = Vec::from_iter(self.tables.iter().map(|table| &table.source));
+        naming::keep_planned_names(&spec, &sources)
     }
 }
 
@@ -271,14 +272,16 @@ pub(super) fn with_effective_rules(
     let is_planned = |rule: &&InheritedRule| names.contains(&rule.table);
     // The tables that a backup chain copies again may reference its other tables.
     let is_needed = |rule: &&InheritedRule| is_planned(rule) || spec.copies_for_chain();
+    let stated = spec;
     let mut spec =
-        with_planned_rules(spec, others, &sources).inherit(inherited.iter().filter(is_needed));
+        with_planned_rules(stated, others, &sources).inherit(inherited.iter().filter(is_needed));
     // CDC plans changed tables without an inspection.
     if others.iter().any(TablePlan::hides_data) {
         let rest = others.iter().map(|table| &table.source);
         let rest = rest.filter(|table| !names.contains(&table.full_name()));
         let rest = Vec::from_iter(rest);
-        let whole = with_planned_rules(&spec, others, &rest);
+        let mut whole = with_planned_rules(&spec, others, &rest);
+        naming::restore_bare_rules(&mut whole, stated);
         let all = sources.iter().chain(&rest).copied();
         let inherited = whole.inherited_rules(catalog.source.engine, all);
         spec = spec.inherit(inherited.iter().filter(is_planned));

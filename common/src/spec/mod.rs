@@ -7,5 +7,6 @@ pub mod endpoint;
 pub mod group;
 pub mod job;
 pub mod job_file;
+pub mod name_rule;
 pub mod sequence_tie;
 pub mod transform_rules;

@@ -37,6 +37,10 @@ pub struct TableRule {
     /// derives each table's filter from the member's shard map.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shards: Option<Box<GroupMember>>,
+    /// Whether the renames also apply to the SQL of constraints, indexes and generated columns before
+    /// it is translated. Planning sets it in a job with a name rule.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub renames_in_expressions: bool,
 }
 
 /// The part of a row filter that planning derives from a shard map.
@@ -116,6 +120,16 @@ impl ColumnRule {
     /// Returns the column's name on the target.
     pub fn name(&self) -> &str {
         self.rename.as_deref().unwrap_or(&self.column)
+    }
+
+    /// Returns whether the rule changes at most the column's name.
+    pub(crate) fn only_renames(&self) -> bool {
+        let renaming = ColumnRule {
+            column: self.column.clone(),
+            rename: self.rename.clone(),
+            ..ColumnRule::default()
+        };
+        *self == renaming
     }
 
     /// Returns the target type that the cast sets, if any.

@@ -16,6 +16,8 @@ pub(super) fn match_target_columns(
     if from == to {
         return;
     }
+    let sources = Vec::from_iter(catalog.tables.iter().map(|table| &table.schema));
+    let spec = &naming::add_rule_renames(spec, &sources);
     let targets = existing
         .tables
         .iter_mut()

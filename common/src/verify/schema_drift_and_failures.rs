@@ -18,6 +18,7 @@ use crate::schema::access_control::unquoted;
 use crate::schema::difference::{TableChange, TableDifference};
 use crate::schema::{Catalog, ExistingObjects, SchemaObject, TableSchema};
 use crate::spec::job::JobSpec;
+use crate::spec::name_rule::NameRule;
 
 /// Maximum number of objects or rows listed in an error.
 const NAMED_MAX: usize = 5;
@@ -362,7 +363,13 @@ fn url_arguments(spec: &JobSpec) -> String {
         return "-f JOB_FILE".to_owned();
     }
     let [source, target] = [&spec.source, &spec.target].map(|end| shell_word(&end.url));
-    format!("{source} {target}")
+    match NameRule::ALL
+        .into_iter()
+        .find(|(_, rule)| spec.name_rule == Some(*rule))
+    {
+        Some((keyword, _)) => format!("{source} {target} --name-rule {keyword}"),
+        None => format!("{source} {target}"),
+    }
 }
 
 /// Builds the error for row differences that no pending change explains.

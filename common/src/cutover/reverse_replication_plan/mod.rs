@@ -461,6 +461,20 @@ fn inverse_rule(table: &TablePlan, plan: &Plan) -> Option<TableRule> {
             });
         }
     }
+    let forward = table
+        .rule
+        .as_ref()
+        .filter(|rule| rule.renames_in_expressions);
+    // The columns that both sides compute are not among the copied ones.
+    let all = table.target.columns.iter();
+    for column in all.filter(|column| column.generated.is_some()) {
+        let change = forward.and_then(|rule| rule.behind(&column.name));
+        columns.extend(change.map(|change| ColumnRule {
+            column: column.name.clone(),
+            rename: Some(change.column.clone()),
+            ..ColumnRule::default()
+        }));
+    }
     let rename = (stored.name != table.source.name).then(|| table.source.name.clone());
     // Between databases of the same engine, values are checked only in tables that have a rule.
     let is_changed = is_same_engine(plan) && table.form == CellForm::Canonical;
@@ -470,6 +484,7 @@ fn inverse_rule(table: &TablePlan, plan: &Plan) -> Option<TableRule> {
         rename,
         filter,
         columns,
+        renames_in_expressions: forward.is_some(),
         ..TableRule::default()
     })
 }

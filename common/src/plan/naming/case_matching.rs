@@ -3,15 +3,16 @@
 
 use std::collections::BTreeMap;
 
+use super::rule_renames::add_rule_renames;
 use super::target_table_ref;
 use crate::engine::IdentifierRules;
 use crate::schema::{Engine, TableRef, TableSchema};
 use crate::spec::job::{JobSpec, TargetMode};
 use crate::spec::transform_rules::{ColumnRule, TableRule, index_rules};
 
-/// Returns the job with added rename rules for existing tables and columns that match unambiguously
-/// except for case. Otherwise Sterna would create new tables and leave the application's tables
-/// empty.
+/// Returns the job with the renames of its name rule, and those for existing tables and columns that
+/// then match unambiguously except for case. Otherwise Sterna would create new tables and leave the
+/// application's tables empty.
 pub fn add_case_renames(
     spec: &JobSpec,
     tables: &[&TableSchema],
@@ -19,7 +20,7 @@ pub fn add_case_renames(
     (from, to): (Engine, Engine),
 ) -> JobSpec {
     let fills = [TargetMode::Append, TargetMode::Truncate].contains(&spec.target_mode);
-    let mut spec = spec.clone();
+    let mut spec = add_rule_renames(spec, tables);
     if from == to || !(fills || spec.has_rows() || !spec.purpose.is_migration()) {
         return spec;
     }

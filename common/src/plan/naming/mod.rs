@@ -1,18 +1,24 @@
-//! Determines the target schema and name of each table from the job's rename rules and schema map.
-//! By default, the source's default schema maps to the target's. Names are validated separately,
-//! during mapping.
+//! Determines the target schema and name of each table from the job's rename rules, name rule and
+//! schema map. By default, the source's default schema maps to the target's. Names are validated
+//! separately, during mapping.
 
 mod case_matching;
+mod rule_renames;
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 pub use self::case_matching::{add_case_renames, case_mismatched_tables};
+pub(crate) use self::rule_renames::{
+    add_rule_renames, check_name_rule, keep_planned_names, restore_bare_rules,
+};
+pub use self::rule_renames::{carried_rename, is_rule_rename, with_rule_renames};
 use crate::base::error_code::Failure;
 pub use crate::base::shell_quoting::shell_word;
 use crate::engine::archive;
 use crate::schema::{Engine, ForeignKey, PartitionRole, TableRef, TableSchema};
 use crate::spec::job::{Endpoint, JobSpec};
+use crate::spec::name_rule::NameRule;
 
 /// Suffixes of the shadow tables that online schema change tools create for a table `t`: `_t_gho`,
 /// `_t_ghc` and `_t_del` (gh-ost, optionally with a timestamp), and `_t_new` and `_t_old`
@@ -54,7 +60,7 @@ pub fn target_table_ref(spec: &JobSpec, table: &TableSchema, from: Engine, to: E
     TableRef {
         schema: schema_in_target(spec, schema, from, to)
             .unwrap_or_else(|UnmappedSchema| table.schema.clone()),
-        name: renamed.unwrap_or_else(|| table.name.clone()),
+        name: renamed.unwrap_or_else(|| NameRule::target_name(spec.name_rule, &table.name)),
     }
 }
 

@@ -10,6 +10,7 @@ use crate::plan::{Plan, TablePlan, naming};
 use crate::schema::ported_object::{ObjectStatus, PortedObject, TargetObject};
 use crate::schema::{CanonicalType, CellForm, Column, Engine, SchemaObject, TableRef, TableSchema};
 use crate::spec::job::JobSpec;
+use crate::spec::name_rule::NameRule;
 use crate::sql::translate::{
     ColumnComparison, Relations, Server, TranslatedView, Translator, Untranslatable,
 };
@@ -159,6 +160,7 @@ pub(super) fn target_name(
 ) -> Result<TableRef, String> {
     let (from, to) = (plan.source.engine, plan.target.engine);
     let TableRef { schema, name } = source_name(plan, view);
+    let name = NameRule::target_name(spec.name_rule, &name);
     if !to.facts().names.fits(&name) {
         return Err(format!("its name is not valid in {}", to.title()));
     }
@@ -190,6 +192,7 @@ fn table_relations(plan: &Plan, spec: &JobSpec, views: &[&PortedObject]) -> Rela
     );
     let defaults = [&spec.source, &spec.target].map(naming::default_schema);
     let mut relations = Relations::new(defaults[0].as_deref(), defaults[1].as_deref());
+    relations.name_rule = spec.name_rule;
     for table in plan
         .tables
         .iter()

@@ -20,6 +20,7 @@ pub use self::option_diff::{OptionChange, THROTTLE_KEY, diff_specs, is_same_migr
 pub use self::run_inputs::{RewriteOverrides, RewritePreview};
 pub use super::endpoint::Endpoint;
 use super::group::GroupMember;
+use super::name_rule::NameRule;
 pub use super::transform_rules::SecretRef;
 use super::transform_rules::{TableRule, TypeCast};
 use crate::base::glob_pattern;
@@ -288,6 +289,9 @@ pub struct JobSpec {
     pub casts: Vec<TypeCast>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rules: Vec<TableRule>,
+    /// Converts the names that `rules` do not rename. Planning derives renames from it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name_rule: Option<NameRule>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub sequences: Vec<SequenceTie>,
     /// The real encoding of text in a `SQL_ASCII` database or in `latin1` columns, as
@@ -460,6 +464,7 @@ impl JobSpec {
             accept: Vec::new(),
             casts: Vec::new(),
             rules: Vec::new(),
+            name_rule: None,
             sequences: Vec::new(),
             source_encoding: None,
             infinite_zero_dates: false,
@@ -724,9 +729,10 @@ pub struct SpecProblem {
 
 impl JobSpec {
     /// Swaps source and target, together with their schema map, connection limits and throttling
-    /// settings. The table selection is unchanged.
+    /// settings. The table selection is unchanged. The name rule has no inverse, and is removed.
     pub fn exchange_ends(&mut self) {
         std::mem::swap(&mut self.source, &mut self.target);
+        self.name_rule = None;
         for (from, to) in &mut self.schema_map {
             std::mem::swap(from, to);
         }

@@ -71,7 +71,7 @@ pub fn diff_specs(before: &JobSpec, after: &JobSpec) -> Vec<OptionChange> {
         .collect()
 }
 
-fn compare_conversions(left: &JobSpec, right: &JobSpec) -> [OptionComparison; 5] {
+fn compare_conversions(left: &JobSpec, right: &JobSpec) -> [OptionComparison; 6] {
     let zero_dates = |it: &JobSpec| it.infinite_zero_dates;
     [
         (
@@ -95,6 +95,11 @@ fn compare_conversions(left: &JobSpec, right: &JobSpec) -> [OptionComparison; 5]
             left.source_encoding != right.source_encoding,
         ),
         ("zero_dates", "", zero_dates(left) != zero_dates(right)),
+        (
+            "name_rule",
+            "--name-rule",
+            left.name_rule != right.name_rule,
+        ),
     ]
 }
 
@@ -283,7 +288,7 @@ mod tests {
             "dropped": "drop", "overwrite_active_target": true,
             "snapshot": {"lock": true}, "stall_after_ms": 1, "max_outage_ms": 1, "spool": false,
             "notify": {"url": "http://chat.example", "events": []},
-            "adopt": true, "auto_resync": true,
+            "adopt": true, "auto_resync": true, "name_rule": "lower",
             "publication": "p", "from": "1", "chain": "begins", "throttle": {"governor": false}
         });
         let all = text.as_object().expect("a map");

@@ -16,6 +16,11 @@ const WILDCARD_PATTERNS_MAX: usize = 1_000;
 const WINDOWS_MAX: usize = 256;
 
 impl JobSpec {
+    /// The refusal of a name rule within one engine.
+    pub(crate) const NAME_RULE_NEEDS_TWO_ENGINES: &'static str = "works only between different \
+        engines, because within one engine and in a backup, views, triggers and routines keep their \
+        SQL; remove --name-rule (`name_rule` in the job file)";
+
     /// Returns the conversion options that are invalid, each with its key.
     pub(super) fn conversion_problems(&self) -> Vec<(&'static str, String)> {
         let mut columns = self.rules.iter().flat_map(|rule| &rule.columns);
@@ -50,6 +55,11 @@ impl JobSpec {
                        `zero_dates`, `time_zone`, `using`, `encoding` and `stored_as` in the job \
                        that restores it";
             problems.push(("target.url", why.to_owned()));
+        }
+        // Planning checks a restore, whose source engine is not known yet.
+        let keeps_engine = self.target.is_archive() || self.source.engine() == self.target.engine();
+        if self.name_rule.is_some() && keeps_engine {
+            problems.push(("name_rule", Self::NAME_RULE_NEEDS_TWO_ENGINES.to_owned()));
         }
         problems
     }

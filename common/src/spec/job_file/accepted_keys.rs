@@ -4,6 +4,7 @@
 use crate::schema::StoredForm;
 use crate::spec::group::ShardMethod;
 use crate::spec::job::{DriftMode, DroppedTablePolicy, FollowMode, TargetMode, VerifyMode};
+use crate::spec::name_rule::NameRule;
 use crate::spec::transform_rules::Trim;
 
 pub(super) const VERIFY_MODES: [(&str, VerifyMode); 2] =
@@ -151,6 +152,9 @@ sections! {
              in PostgreSQL; with `stop`, it is a `zero-date` loss.";
         "schema_map": StringMap = Unset, ["--map-schema"],
             "Target name of each source schema, such as `{ sales = \"shop\" }`.";
+        "name_rule": Choice(|| names(&NameRule::ALL)) = Unset, ["--name-rule"],
+            "Convert the [names](../guides/transform.md#convert-all-names) of tables, views and \
+             columns to `lower` or `snake_case` (between engines only).";
         "large_objects": Boolean = Bool(false), ["--large-objects"],
             "Copy PostgreSQL large objects even with table patterns or rules.";
         "grants": Boolean = Bool(false), ["--grants"],

@@ -9,6 +9,7 @@ use crate::row::conversion::{CastClause, Zone};
 use crate::schema::StoredForm;
 use crate::spec::cast::Cast;
 use crate::spec::job::JobSpec;
+use crate::spec::name_rule::NameRule;
 use crate::spec::sequence_tie::SequenceTie;
 use crate::spec::transform_rules::{ColumnRule, ComputedColumn, Mask, TableRule, TypeCast};
 
@@ -48,6 +49,7 @@ impl JobFileParser {
             ];
             spec.schema_map = self.read_name_map(node, "schema_map", expected);
         }
+        spec.name_rule = self.read_choice(fields, "name_rule", &NameRule::ALL);
         self.read_sequence_ties(fields, spec);
         let mut seen = BTreeMap::new();
         for (path, node) in self.read_items(fields, "table") {

@@ -325,7 +325,7 @@ impl Context<'_> {
         let names = self.output_names(outputs);
         let mut columns = Vec::new();
         for (Output { name, value }, target_name) in outputs.iter_mut().zip(names) {
-            if *name != target_name {
+            if self.relations.output_name(name) != target_name {
                 return refuse(format!(
                     "the column name {name} is repeated or not valid on the target"
                 ));
@@ -339,16 +339,18 @@ impl Context<'_> {
                 ));
             }
             *value = self.round_quotient(value)?;
-            let like = |column: &Column| Column {
+            let like = |column: &Column, name: &str| Column {
                 charset: column.charset.clone(),
                 stored_as: column.stored_as,
                 collation: column.collation.clone(),
                 ..Column::new(name, &column.native_type, column.canonical.clone())
             };
-            let computed = |engine| computed_column(engine, name, value.kind);
             columns.push(match value.pair() {
-                Some(pair) => (like(&pair.source), like(&pair.target)),
-                None => (computed(self.from.engine), computed(self.to.engine)),
+                Some(pair) => (like(&pair.source, name), like(&pair.target, &target_name)),
+                None => (
+                    computed_column(self.from.engine, name, value.kind),
+                    computed_column(self.to.engine, &target_name, value.kind),
+                ),
             });
         }
         Ok(columns.into_iter().unzip())

@@ -281,7 +281,8 @@ impl<'a> Context<'a> {
         let mut taken = BTreeSet::new();
         outputs
             .iter()
-            .map(|output| self.unique_name(&output.name, "column", &mut taken))
+            .map(|output| self.relations.output_name(&output.name))
+            .map(|name| self.unique_name(&name, "column", &mut taken))
             .collect()
     }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::TranslatedView;
 use crate::schema::{TableRef, TableSchema};
+use crate::spec::name_rule::NameRule;
 
 /// The time zone in which the job converts each column of a table, by its source name.
 pub(crate) type TimeZones = BTreeMap<String, String>;
@@ -13,6 +14,8 @@ pub struct Relations {
     source_schema: Option<String>,
     target_schema: Option<String>,
     by_lowercase_name: BTreeMap<String, Vec<Relation>>,
+    /// Converts the column names of views and subqueries.
+    pub(crate) name_rule: Option<NameRule>,
 }
 
 #[derive(Debug)]
@@ -40,7 +43,13 @@ impl Relations {
             source_schema: source_schema.map(str::to_owned),
             target_schema: target_schema.map(str::to_owned),
             by_lowercase_name: BTreeMap::new(),
+            name_rule: None,
         }
+    }
+
+    /// Returns the name that a query's column should have on the target.
+    pub(super) fn output_name(&self, name: &str) -> String {
+        NameRule::target_name(self.name_rule, name)
     }
 
     /// Adds a table. The columns of `source` and `target` correspond by position.

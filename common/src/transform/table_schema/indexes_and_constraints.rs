@@ -29,7 +29,7 @@ pub(crate) fn adjust_indexes(
         engine.dialect().without_key(&mut table.native_options);
     }
     for name in &mut table.primary_key {
-        rename_column(rule, name);
+        rename_column(rule, name, engine);
     }
     let all: Vec<String> = table.columns.iter().map(|c| c.name.clone()).collect();
     table.indexes.retain_mut(|index| {
@@ -44,7 +44,8 @@ pub(crate) fn adjust_indexes(
         if let Some(native) = &index.native {
             let mut named = all.iter().filter(|name| contains_word(native, name));
             let followed = match &rule.rename {
-                _ if named.any(|name| rule.of(name).is_some_and(changes_name_or_type)) => None,
+                _ if named.any(|name| changes_name_or_type(rule, name)) => None,
+                _ if rule.renames_in_expressions => Some(native.clone()),
                 Some(table) if engine.facts().keys.index_names_table => {
                     condition::retarget_index(native, engine, table)
                 }
@@ -74,10 +75,28 @@ pub(crate) fn adjust_indexes(
             {
                 column.prefix = None;
             }
-            rename_column(rule, &mut column.name);
+            rename_column(rule, &mut column.name, engine);
         }
         true
     });
+}
+
+/// Gives the new column names to the SQL from which indexes, collations and column clauses are
+/// mapped to another engine.
+pub(crate) fn rename_in_definitions(rule: &TableRule, table: &mut TableSchema, engine: Engine) {
+    let mut definitions = Vec::from_iter(table.native_ddl.as_mut());
+    for index in &mut table.indexes {
+        definitions.extend(index.native.as_mut());
+        if let Some(partial) = &mut index.partial {
+            definitions.push(&mut partial.condition);
+            for column in &mut partial.columns {
+                rename_column(rule, &mut column.name, engine);
+            }
+        }
+    }
+    for sql in definitions {
+        *sql = with_new_names(rule, &table.name, sql, engine);
+    }
 }
 
 /// Removes the table's partitioning clause if the rule drops, masks or renames one of its columns.
@@ -108,8 +127,8 @@ pub(crate) fn adjust_partitioning(
     }
 }
 
-/// Omits the CHECK constraints that reference a column with a rule. Within an engine that
-/// `follows_renames`, they take the new names unless a rule does more than rename the column.
+/// Omits the CHECK constraints that reference a column with a rule. If `follows_renames` has their
+/// engine, they take the new names unless a rule does more than rename the column.
 pub(crate) fn adjust_checks(
     rule: &TableRule,
     table: &mut TableSchema,
@@ -121,7 +140,7 @@ pub(crate) fn adjust_checks(
         let mut columns = rule
             .columns
             .iter()
-            .filter(|change| follows_renames.is_none() || !only_renames(change))
+            .filter(|change| follows_renames.is_none() || !change.only_renames())
             .map(|change| &change.column);
         let changed = columns.find(|column| contains_word(&check.expression, column));
         notes.list_all(changed.map(|column| {
@@ -144,17 +163,9 @@ pub(crate) fn adjust_checks(
     }
 }
 
-fn only_renames(change: &ColumnRule) -> bool {
-    let renaming = ColumnRule {
-        column: change.column.clone(),
-        rename: change.rename.clone(),
-        ..ColumnRule::default()
-    };
-    *change == renaming
-}
-
 /// Returns an expression on the columns of `table` with the names that `rule` gives them.
-fn with_new_names(rule: &TableRule, table: &str, sql: &str, engine: Engine) -> String {
+pub(crate) fn with_new_names(rule: &TableRule, table: &str, sql: &str, engine: Engine) -> String {
+    let names = &engine.facts().names;
     let tokens = engine.syntax().tokens(sql);
     let tokens = Vec::from_iter(
         tokens.filter(|it| !matches!(it.kind, TokenKind::Whitespace | TokenKind::Comment)),
@@ -177,10 +188,12 @@ fn with_new_names(rule: &TableRule, table: &str, sql: &str, engine: Engine) -> S
             let change = rule
                 .columns
                 .iter()
-                .find(|it| it.column.eq_ignore_ascii_case(&name));
+                .find(|it| names.alike(&it.column, &name));
             change.and_then(|it| it.rename.as_ref())
         };
-        if let Some(new_name) = new_name {
+        // A word such as END may be a keyword. As a name, it still matches in another letter case.
+        let may_stay = rule.renames_in_expressions && token.kind == TokenKind::Word;
+        if let Some(new_name) = new_name.filter(|new| !(may_stay && names.alike(new, &name))) {
             renamed.push_str(&sql[copied..token.start]);
             renamed.push_str(&engine.facts().lexis.quoted(new_name));
             copied = token.end();
@@ -205,12 +218,21 @@ fn omitted_index(index: &Index, table: &str) -> Item {
     Item::omitted("index", &name, Reason::MissingDependency, consequence).with_parent(table)
 }
 
-fn changes_name_or_type(change: &ColumnRule) -> bool {
-    change.drop || change.rename.is_some() || change.mask.is_some() || change.cast_type().is_some()
+/// Returns whether `rule` changes a column in a way that the SQL of an index does not follow.
+fn changes_name_or_type(rule: &TableRule, column: &str) -> bool {
+    rule.of(column).is_some_and(|change| {
+        let loses_name = change.rename.is_some() && !rule.renames_in_expressions;
+        change.drop || loses_name || change.mask.is_some() || change.cast_type().is_some()
+    })
 }
 
-fn rename_column(rule: &TableRule, name: &mut String) {
-    if let Some(change) = rule.of(name) {
+fn rename_column(rule: &TableRule, name: &mut String, engine: Engine) {
+    // SQLite reports the columns of a foreign key as the statement spells them.
+    let is_alike = |change: &&ColumnRule| {
+        rule.renames_in_expressions && engine.facts().names.alike(&change.column, name)
+    };
+    let found = rule.of(name).or(rule.columns.iter().find(is_alike));
+    if let Some(change) = found {
         *name = change.name().to_owned();
     }
 }
@@ -258,15 +280,17 @@ pub(crate) fn adjust_foreign_keys<'a>(
             );
             let before = key.clone();
             for name in &mut key.columns {
-                rename_column(own, name);
+                rename_column(own, name, engine);
             }
             for name in &mut key.references_columns {
-                rename_column(other, name);
+                rename_column(other, name, engine);
             }
             if let Some(name) = &other.rename {
                 key.references_table.clone_from(name);
             }
-            if *key != before || own.rename.is_some() {
+            // Another engine never runs the native SQL, and mapping reads collations from it.
+            let is_translated = own.renames_in_expressions || other.renames_in_expressions;
+            if !is_translated && (*key != before || own.rename.is_some()) {
                 touched = true;
                 if key.native.take().is_some() {
                     notes.push(format!(

@@ -10,6 +10,7 @@ mod rule_validation;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
+pub(crate) use self::indexes_and_constraints::with_new_names;
 pub(crate) use self::objects::apply_to_objects;
 pub use self::objects::{rename_object_schemas, transform_objects};
 use crate::base::error_code::{Code, Failure};
@@ -212,8 +213,12 @@ fn apply_table_rule(
 ) {
     let full_name = table.full_name();
     indexes_and_constraints::adjust_indexes(rule, table, from, notes);
+    if rule.renames_in_expressions {
+        indexes_and_constraints::rename_in_definitions(rule, table, from);
+    }
     // Such a table is created under its old names and then altered, which keeps its constraints.
-    let follows_renames = (from == to && from.facts().keys.in_definition).then_some(from);
+    let is_altered = from == to && from.facts().keys.in_definition;
+    let follows_renames = (is_altered || rule.renames_in_expressions).then_some(from);
     indexes_and_constraints::adjust_checks(rule, table, follows_renames, notes);
     indexes_and_constraints::adjust_partitioning(rule, table, from, notes);
     if let Some(name) = &rule.rename {

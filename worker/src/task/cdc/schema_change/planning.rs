@@ -10,7 +10,7 @@ use common::base::id::TableNo;
 use common::cdc::CdcAvailability;
 use common::cdc::net_changes::OwnedRow;
 use common::plan::definition_policy::patched_definition;
-use common::plan::{self, Plan, TablePlan};
+use common::plan::{self, Plan, TablePlan, naming};
 use common::schema::difference::{
     Backfill, ColumnOrigin, ColumnOrigins, TableChange, TableDifference, origins_by_name,
     with_renamed_references,
@@ -106,6 +106,12 @@ impl<'a> Planner<'a> {
                 before.carry_losses(&mut spec, &before.source, &unchanged);
                 before.carry_losses(&mut spec, &now, &traced.origins);
                 other.rule = carried_rule(&spec, before, &now, &traced.origins);
+                if spec.name_rule.is_some() {
+                    // A new name may give the table its first rule.
+                    let rule = other.rule.take().or_else(|| spec.rule_of(&now).cloned());
+                    other.rule = naming::with_rule_renames(&spec, &now, rule);
+                    other.shaped.get_or_insert_with(|| before.source.clone());
+                }
                 let renamed = other.rule.as_ref().and_then(|rule| rule.rename.as_ref());
                 if let Some(rows) = &mut other.shaped {
                     rows.name.clone_from(renamed.unwrap_or(&now.name));
@@ -338,7 +344,7 @@ fn add_counter_changes(source: &TableDifference, after: &TablePlan, target: &mut
 }
 
 /// Returns the table's rule for its new names. A column that takes a name with a rule gets that rule,
-/// unless it brings its own.
+/// unless it brings its own. A rename by the name rule does not count as that.
 fn carried_rule(
     spec: &JobSpec,
     before: &TablePlan,
@@ -347,20 +353,32 @@ fn carried_rule(
 ) -> Option<TableRule> {
     let rule = before.rule.as_ref()?;
     let declared = spec.rule_of(now).or(spec.rule_of(&before.source));
+    let is_own = |change: &&ColumnRule| {
+        !naming::is_rule_rename(spec, change)
+            || declared.is_some_and(|rule| rule.of(&change.column).is_some())
+    };
     let mut columns = Vec::new();
     for name in now.columns.iter().map(|it| &it.name) {
         let old = old_name(origins, name);
         let found = old
             .and_then(|old| rule.of(old))
+            .filter(is_own)
             .or(rule.of(name))
             .or_else(|| declared?.of(name));
         columns.extend(found.map(|it| ColumnRule {
             column: name.clone(),
+            rename: naming::carried_rename(spec, it.rename.as_deref(), &it.column, name),
             ..it.clone()
         }));
     }
     Some(TableRule {
         table: now.full_name(),
+        rename: naming::carried_rename(
+            spec,
+            rule.rename.as_deref(),
+            &before.source.name,
+            &now.name,
+        ),
         columns,
         ..rule.clone()
     })
