@@ -383,3 +383,40 @@ async fn a_unit_is_offered_for_times_that_go_into_an_existing_integer() {
         assert_true(&job.target, &["took = 5 AND at = 60 FROM t"]).await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn characters_with_two_codes_are_converted_outside_keys() {
+    let source = "CREATE TABLE t (id int PRIMARY KEY, price varchar(9) CHARSET sjis, sign text CHARSET cp932);
+        INSERT INTO t VALUES (1, X'5C313F', X'8790')";
+    let is_converted =
+        "count(*) = 2 FROM t WHERE id < 3 AND price = chr(92) || '1?' AND sign = '≒'";
+    let job = Migration::new((Mariadb, source), (Postgres, "")).await;
+    assert_eq!(job.assess(&[]).await["data"]["rows"], 1);
+    let live = job.follow("", &[]).await;
+    let insert = "INSERT INTO t VALUES (2, X'5C313F', X'8790')";
+    job.source.exec(&[insert]).await;
+    until_true(&job.target, is_converted).await;
+    live.complete().await;
+
+    // The first code has no character, and the other two codes have the same one.
+    for (table, rows) in [
+        (
+            "unmapped (v varchar(9) CHARSET sjis)",
+            "unmapped VALUES (X'5C8740')",
+        ),
+        (
+            "merged (v varchar(9) CHARSET sjis PRIMARY KEY)",
+            "merged VALUES (X'5C'), (X'815F')",
+        ),
+    ] {
+        let script = format!("CREATE TABLE {table}; INSERT INTO {rows}");
+        let source = job.env.database(Mariadb, "refused").await;
+        source.script(&script).await;
+        let target = job.env.database(Postgres, "refused_copy").await;
+        let refused = job.env.clone(&source, &target, &[]).run().await;
+        assert!(
+            refused.code != 0 && refused.stderr.contains("ST4002"),
+            "{refused}"
+        );
+    }
+}

@@ -27,7 +27,11 @@ impl PredicateSyntax for MysqlDialect {
         // column's character set lacks a character.
         let is_encodable = match column.charset.as_deref() {
             Some("utf8mb4") => true,
-            Some("swe7") => false,
+            // Where an ASCII character has two codes, the collation matches only one of them.
+            Some("swe7" | "armscii8") => false,
+            Some("sjis" | "ujis") if values.iter().any(|value| value.contains(['\\', '~'])) => {
+                false
+            }
             _ => values.iter().all(|value| value.is_ascii()),
         };
         let is_string = native.ends_with("char")

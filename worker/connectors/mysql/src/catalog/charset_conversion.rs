@@ -1,19 +1,22 @@
 //! Converts text from MySQL character sets to UTF-8 exactly as the server does.
 //!
 //! The tables come from querying MariaDB 10.11 and MySQL 9, which agreed, for every one-, two- and
-//! three-byte character. As in the copy, a character that does not convert back to the same bytes
-//! counts as unmapped.
+//! three-byte character. An *alias* is a second code of a character, which converts back to other
+//! bytes. It is unmapped until [`Charset::with_aliases`] adds it, so that backups can reverse a
+//! conversion exactly.
 //!
 //! - `charsets.txt`: the code points of the upper half of each single-byte character set (all bytes
 //!   for swe7), with `none` for unmapped bytes.
 //! - `charsets_wide.txt`: the differences between multibyte character sets and `encoding_rs`, as
 //!   runs `first bytes + count = first code point`.
+//! - `charset_aliases.txt`: the aliases, as `bytes = code point`.
 
 use encoding_rs::{BIG5, EUC_JP, EUC_KR, Encoding, GB18030, GBK, SHIFT_JIS};
 
 /// Code point tables of the single-byte character sets, one per line.
 const SINGLE_BYTE_TABLES: &str = include_str!("charsets.txt");
 const MULTIBYTE_OVERRIDES: &str = include_str!("charsets_wide.txt");
+const ALIASES: &str = include_str!("charset_aliases.txt");
 
 /// A character set other than UTF-8.
 #[derive(Clone, Debug)]
@@ -58,6 +61,23 @@ impl Charset {
                 None => Charset::Single(single_byte_table(name)?),
             },
         }))
+    }
+
+    /// Adds the aliases of the character set `name`. Returns `None` if their table is malformed.
+    pub(crate) fn with_aliases(mut self, name: &str) -> Option<Charset> {
+        for alias in find_aliases(name).unwrap_or_default().split_whitespace() {
+            let (bytes, point) = alias.split_once('=')?;
+            let bytes = hex::decode(bytes).ok()?;
+            let point = u16::from_str_radix(point, 16).ok()?;
+            match &mut self {
+                Charset::Wide(wide) => wide.set(&bytes, point)?,
+                Charset::Single(table) => {
+                    table[usize::from(*bytes.first()?)] = char::from_u32(point.into());
+                }
+                _ => return None,
+            }
+        }
+        Some(self)
     }
 
     /// Appends `raw` converted to UTF-8. Returns `None` if a byte sequence has no Unicode mapping.
@@ -243,6 +263,13 @@ impl MultibyteCharset {
     }
 }
 
+/// Returns the aliases of a character set, if it has any.
+pub(super) fn find_aliases(name: &str) -> Option<&'static str> {
+    let mut sets = ALIASES.lines().filter_map(|line| line.split_once(' '));
+    let (_, aliases) = sets.find(|(found, _)| *found == name)?;
+    Some(aliases)
+}
+
 fn pair_index(first: u8, second: u8) -> usize {
     usize::from(first) << 8 | usize::from(second)
 }
@@ -286,6 +313,23 @@ fn single_byte_table(name: &str) -> Option<Box<[Option<char>; 256]>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn aliases_convert_on_request() {
+        let cases: [(&str, &[u8], &str); 5] = [
+            ("armscii8", b"\xa4", ")"),
+            ("cp932", b"\x87\x90", "≒"),
+            ("eucjpms", b"\x8f\xa2\xf1", "№"),
+            ("sjis", b"\\", "\\"),
+            ("ujis", b"\x8f\xa2\xb7", "~"),
+        ];
+        for (name, raw, expected) in cases {
+            let charset = Charset::of(Some(name)).flatten().expect("known");
+            assert_eq!(charset.utf8(raw, &mut Vec::new()), None, "{name}");
+            let charset = charset.with_aliases(name).expect("well-formed");
+            assert_eq!(charset.lossy(raw), expected, "{name}");
+        }
+    }
 
     #[test]
     fn converts_valid_text_and_rejects_unmapped_bytes() {

@@ -1,8 +1,9 @@
 //! Maps MySQL column types to canonical types, and defines the SQL expressions that read and load
 //! their values without loss.
 
-use common::schema::{CanonicalType, CellForm, Column, Engine};
+use common::schema::{CanonicalType, CellForm, Column, Engine, TableSchema};
 
+use super::charset_conversion::find_aliases;
 use crate::connection::quote::{quote_ident, quote_string};
 
 /// The fields of `information_schema.COLUMNS` that determine the canonical type.
@@ -185,7 +186,7 @@ pub(crate) fn select_expression(column: &Column, form: CellForm) -> String {
         // number can.
         TypeClass::EnumOrSet if !canonical => format!("CAST({name} AS UNSIGNED)"),
         TypeClass::Text | TypeClass::EnumOrSet if canonical => match non_utf8_charset(column) {
-            Some(charset) => as_utf8(&name, charset),
+            Some(charset) => as_utf8(&name, charset, false),
             None => name,
         },
         // The cast removes ZEROFILL padding.
@@ -196,17 +197,48 @@ pub(crate) fn select_expression(column: &Column, form: CellForm) -> String {
     }
 }
 
-/// Returns an expression that converts a text column to UTF-8. The server silently replaces
-/// unconvertible characters with `?`, so a value that does not round-trip is marked with the
-/// invalid byte 0xFF for the reader to detect.
-fn as_utf8(name: &str, charset: &str) -> String {
+/// Returns whether the values of a column of `table` may contain a second code of a character. Those
+/// of a unique key may not: two keys could become equal, and an idempotent replay would then replace
+/// one row with the other.
+pub(crate) fn accepts_aliases(table: &TableSchema, column: &Column) -> bool {
+    let unique = table.indexes.iter().filter(|index| index.unique);
+    let mut keys = unique.flat_map(|index| &index.columns);
+    non_utf8_charset(column).and_then(find_aliases).is_some()
+        && type_class(&column.native_type) == TypeClass::Text
+        && table.column(&column.name).is_some()
+        && !table.primary_key.contains(&column.name)
+        && !keys.any(|key| key.name == column.name)
+}
+
+/// Like [`select_expression`], but converts the aliases that a column of `table` accepts.
+pub(crate) fn row_expression(table: &TableSchema, column: &Column, form: CellForm) -> String {
+    match non_utf8_charset(column) {
+        Some(charset) if form == CellForm::Canonical && accepts_aliases(table, column) => {
+            as_utf8(&quote_ident(&column.name), charset, true)
+        }
+        _ => select_expression(column, form),
+    }
+}
+
+/// Returns an expression that converts a text column to UTF-8. The server silently replaces an
+/// unconvertible character with `?`, or omits it, so such a value is marked with the invalid byte
+/// 0xFF for the reader to detect. So is a value with an alias, unless `has_aliases` is set.
+fn as_utf8(name: &str, charset: &str, has_aliases: bool) -> String {
     // Unlike CAST, CONVERT does not return NULL for a result above `max_allowed_packet`.
     let utf8 = format!("CONVERT({name} USING utf8mb4)");
     let bytes = format!("CONVERT({name} USING binary)");
-    format!(
-        "IF(CONVERT(CONVERT({utf8} USING {charset}) USING binary) <=> {bytes}, \
-         CONVERT({utf8} USING binary), CONCAT(LEFT({bytes}, 255), X'FF'))"
-    )
+    let converted = format!("CONVERT({utf8} USING binary)");
+    let mut is_valid = format!("CONVERT(CONVERT({utf8} USING {charset}) USING binary) <=> {bytes}");
+    if has_aliases {
+        // In these character sets, the byte of `?` is never part of another character.
+        let marks = |text: &str| format!("LENGTH({text}) - LENGTH(REPLACE({text}, X'3F', X''))");
+        is_valid = format!(
+            "{is_valid} OR (CHAR_LENGTH({utf8}) = CHAR_LENGTH({name}) AND {} = {})",
+            marks(&converted),
+            marks(&bytes)
+        );
+    }
+    format!("IF({is_valid}, {converted}, CONCAT(LEFT({bytes}, 255), X'FF'))")
 }
 
 fn is_zerofill(column: &Column) -> bool {

@@ -60,7 +60,7 @@ fn checksum_queries(database: &str, request: &ReadRequest, mariadb: bool) -> Vec
     let cells = request.table.copied_columns().map(|column| {
         let bytes = format!(
             "CAST({} AS BINARY)",
-            type_mapping::select_expression(column, request.form)
+            type_mapping::row_expression(&request.table, column, request.form)
         );
         // CONCAT also returns NULL for a value above `max_allowed_packet`.
         let name = quote_ident(&column.name);

@@ -4,7 +4,7 @@ use common::row::row_hash::RowHash;
 use common::schema::{Column, KeyRange};
 use connector_base::ReadRequest;
 
-use crate::catalog::type_mapping::{TypeClass, select_expression, type_class};
+use crate::catalog::type_mapping::{TypeClass, row_expression, type_class};
 use crate::connection::quote::quote_ident;
 
 /// Returns whether the binlog decoder yields exactly the bytes that `CRC32()` sees of a column.
@@ -26,7 +26,7 @@ pub(crate) fn is_logged_as_read(column: &Column) -> bool {
 pub(crate) fn class_condition(hash: &RowHash, request: &ReadRequest, range: &KeyRange) -> String {
     let checksum = |name: &String| {
         let cell = match request.table.column(name) {
-            Some(column) => select_expression(column, request.form),
+            Some(column) => row_expression(&request.table, column, request.form),
             None => quote_ident(name),
         };
         format!("IFNULL(CRC32({cell}), 0)")

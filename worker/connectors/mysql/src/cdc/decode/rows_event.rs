@@ -68,7 +68,7 @@ impl RowDecoder {
         let own = source_columns(source);
         let cell = |column: &Column| match column.generated {
             Some(_) => Ok(None),
-            None => BinlogColumnDecoder::new(&name, column, table.form).map(Some),
+            None => BinlogColumnDecoder::new(source, column, table.form).map(Some),
         };
         Ok(RowDecoder {
             table_no: no,
@@ -103,7 +103,7 @@ impl RowDecoder {
         for (index, (_, column)) in layout.columns.iter().enumerate() {
             let is_decoded = projection.decoded.contains(&index);
             let decoder =
-                is_decoded.then(|| BinlogColumnDecoder::new(&self.table, column, plan.form));
+                is_decoded.then(|| BinlogColumnDecoder::new(&plan.source, column, plan.form));
             self.decoders.push(decoder.transpose()?);
             self.columns.push(column.clone());
         }

@@ -326,7 +326,7 @@ fn select_sql(database: &str, request: &ReadRequest) -> String {
     let list: Vec<String> = request
         .table
         .copied_columns()
-        .map(|column| type_mapping::select_expression(column, request.form))
+        .map(|column| type_mapping::row_expression(&request.table, column, request.form))
         .collect();
     format!(
         "SELECT /* sterna */ {} FROM {}",

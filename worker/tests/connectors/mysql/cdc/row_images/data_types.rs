@@ -78,8 +78,10 @@ const TEXTS: &[&str] = &[
      NULL, NULL, NULL, NULL, NULL)",
     "CREATE TABLE refused_latin5 (id INT PRIMARY KEY, t VARCHAR(9) CHARACTER SET cp1257)",
     "INSERT INTO refused_latin5 VALUES (1, X'61A1')",
-    "CREATE TABLE refused_sjis (id INT PRIMARY KEY, t VARCHAR(9) CHARACTER SET sjis)",
+    "CREATE TABLE refused_sjis (id INT PRIMARY KEY, t VARCHAR(9) CHARACTER SET sjis UNIQUE)",
     "INSERT INTO refused_sjis VALUES (1, X'5C')",
+    "CREATE TABLE unmapped_sjis (id INT PRIMARY KEY, t VARCHAR(9) CHARACTER SET sjis)",
+    "INSERT INTO unmapped_sjis VALUES (1, X'5C3F8740')",
 ];
 
 const MARIADB: &[&str] = &[
@@ -144,7 +146,7 @@ const MYSQL: &[&str] = &[
 ];
 
 /// Returns statements that create a table of all characters of a character set, up to `longest`
-/// bytes each, that survive a round trip through utf8mb4. Each row holds several characters.
+/// bytes each, that the server converts to Unicode. Each row holds several characters.
 fn charset_table_sql(name: &str, longest: u32) -> [String; 2] {
     let mut all = "SELECT i id, CHAR(i USING binary) b FROM n WHERE i < 256".to_owned();
     if longest > 1 {
@@ -164,7 +166,9 @@ fn charset_table_sql(name: &str, longest: u32) -> [String; 2] {
         format!(
             "INSERT INTO cs_{name} SELECT MIN(id), GROUP_CONCAT(b ORDER BY id SEPARATOR '') FROM \
              (SELECT id, b, CONVERT(b USING {name}) t FROM ({all}) x) y WHERE CHAR_LENGTH(t) = 1 AND \
-             CAST(CONVERT(CONVERT(t USING utf8mb4) USING {name}) AS BINARY) = b GROUP BY id DIV 40"
+             (CAST(CONVERT(CONVERT(t USING utf8mb4) USING {name}) AS BINARY) = b OR \
+             (CAST(t AS BINARY) = b AND HEX(CONVERT(t USING utf8mb4)) NOT IN ('', '3F', 'EFBFBD'))) \
+             GROUP BY id DIV 40"
         ),
     ]
 }

@@ -10,7 +10,7 @@ mod uuid_inet;
 use common::base::error_code::Code;
 use common::base::limits;
 use common::row::batch::RowBatch;
-use common::schema::{CanonicalType, CellForm, Column};
+use common::schema::{CanonicalType, CellForm, Column, TableSchema};
 use connector_base::{Error, Result};
 
 use self::column_encoding::{
@@ -21,7 +21,7 @@ use self::column_encoding::{
 pub use self::column_encoding::{BinlogEncoding, LONGLONG, TIMESTAMP2};
 use self::temporal::old;
 use crate::catalog::charset_conversion::Charset;
-use crate::catalog::type_mapping::{TypeClass, non_utf8_charset, type_class};
+use crate::catalog::type_mapping::{TypeClass, accepts_aliases, non_utf8_charset, type_class};
 use crate::cdc::binlog::decompression::decompress_value;
 
 /// The output format of a column's decoded values.
@@ -74,8 +74,8 @@ pub struct BinlogColumnDecoder {
 }
 
 impl BinlogColumnDecoder {
-    pub fn new(table: &str, column: &Column, form: CellForm) -> Result<BinlogColumnDecoder> {
-        let column_name = format!("{table}.{}", column.name);
+    pub fn new(table: &TableSchema, column: &Column, form: CellForm) -> Result<Self> {
+        let column_name = format!("{}.{}", table.full_name(), column.name);
         let native_type = column.native_type.to_ascii_lowercase();
         let unknown = || {
             Error::permanent(
@@ -87,9 +87,16 @@ impl BinlogColumnDecoder {
             )
         };
         let (type_codes, print) = column_format(column, &native_type, form).ok_or_else(unknown)?;
+        let charset = column.charset.clone().unwrap_or_default();
+        let format = match print {
+            DecodedFormat::Text(text) if accepts_aliases(table, column) => {
+                DecodedFormat::Text(text.with_aliases(&charset).ok_or_else(unknown)?)
+            }
+            other => other,
+        };
         Ok(BinlogColumnDecoder {
-            format: print,
-            charset: column.charset.clone().unwrap_or_default(),
+            format,
+            charset,
             type_codes,
             decimal: match column.canonical {
                 CanonicalType::Decimal { precision, scale } => Some((precision, scale)),
