@@ -279,6 +279,12 @@ async fn utf8_in_latin1_columns_is_reported_and_decoded() {
         .run("check", &["--include-check", "text-encoding", "-o", "json"])
         .await;
     assert_eq!(quick.json()["warnings"], 1, "{quick}");
+    let refused = job.env.clone(&job.source, &job.target, &[]).run().await;
+    for word in ["ST2011", "t.name", "--source-encoding"] {
+        assert!(refused.stderr.contains(word), "{refused}");
+    }
+    assert!(!refused.stderr.contains("t.city"), "{refused}");
+    assert_true(&job.target, &["to_regclass('t') IS NULL"]).await;
     assert_eq!(
         summarize(&job.assess(&[]).await),
         ["t.name utf8-in-latin1 1"]

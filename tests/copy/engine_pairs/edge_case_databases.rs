@@ -173,6 +173,10 @@ impl EdgeCaseSource {
             args.extend(["--accept", "omitted-protection:rls"]);
             args.extend(["--accept", "omitted-rows:contents"]);
         }
+        if self.source.kind.is_mysql() {
+            // One value is UTF-8 in a latin1 column, and is compared as the server decodes it.
+            args.extend(["--accept", "changed-results:t_cs"]);
+        }
         args.extend(torture::accepted_omissions(self.source.kind));
         args
     }

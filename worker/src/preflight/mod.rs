@@ -98,7 +98,6 @@ pub async fn run(spec: &JobSpec, secrets: &Secrets, opposite: &[JobUid]) -> Vec<
         let to = facts(&at_target).map_or(from.facts.engine, |to| to.after(&from.facts).engine);
         checks.extend(catalog_visibility::check(source, CheckScope::Source, spec, &tables).await);
         checks.extend(lock_waits::check_rows(source, &tables, to).await);
-        checks.extend(text_encoding::check(source, spec, &tables, (from.facts.engine, to)).await);
     }
     checks.extend(generated_columns::check(spec, &tables));
     checks.extend(others);
@@ -170,7 +169,11 @@ async fn check_plan(
     record_items(checks, &mut catalog);
     let mut planned = PlannedCatalog::new(spec, &mut catalog).in_group(group);
     if blocking_error(checks).is_none() {
-        checks.extend(check_catalog(source, target, spec, &mut planned).await);
+        let found = check_catalog(source, target, spec, &mut planned).await;
+        if found.iter().any(|check| !check.items.is_empty()) {
+            record_items(&found, planned.catalog_mut());
+        }
+        checks.extend(found);
     }
     let plan = match planned.plan() {
         Some(plan) => plan,
@@ -233,6 +236,7 @@ pub(crate) async fn check_catalog(
     {
         ties = Box::pin(check_ties((source, target), &plan, spec, Side::Target)).await;
     }
+    let conversions = Box::pin(check_conversions(source, spec, planned)).await;
     let catalog = planned.catalog();
     definitions
         .into_iter()
@@ -246,12 +250,35 @@ pub(crate) async fn check_catalog(
         .chain(shards)
         .chain(roles)
         .chain(access)
+        .chain(conversions)
         .chain(check_outside_cascades(spec, catalog))
         .chain(check_outside_parents(spec, catalog))
         .chain(assessment_input::check_behavior(spec, planned))
         .chain(sync_pause::check(spec, planned))
         .chain(deferred_tables::check(spec, planned))
         .collect()
+}
+
+/// Asks what only the user knows about the values that a new migration converts. A reload and reverse
+/// replication continue with the answers of their parent job.
+async fn check_conversions(
+    source: &dyn Connector,
+    spec: &JobSpec,
+    planned: &PlannedCatalog<'_>,
+) -> Vec<Check> {
+    let catalog = planned.catalog();
+    let keeps_types = catalog.source.engine == catalog.target.engine
+        && spec.casts.is_empty()
+        && spec.rules.is_empty()
+        && spec.makes_tables();
+    let is_internal = spec.reload.is_some() || spec.reverse.is_some();
+    if keeps_types || is_internal || !spec.purpose.is_migration() || spec.target.is_archive() {
+        return Vec::new();
+    }
+    let Some(plan) = planned.plan() else {
+        return Vec::new();
+    };
+    Vec::from_iter(text_encoding::check(source, &plan).await)
 }
 
 /// Runs the preflight checks of a job whose databases were already inspected. Omits the checks of

@@ -104,7 +104,7 @@ impl ValueGenerator {
             ValueGenerator::Float32 => float32(random),
             ValueGenerator::Float64 => float64(random),
             ValueGenerator::Text(max) => sql_literal::text(kind, &random_text(random, WORDS, max)),
-            ValueGenerator::Latin(max) => sql_literal::text(kind, &random_text(random, LATIN, max)),
+            ValueGenerator::Latin(max) => sql_literal::text(kind, &latin_text(random, max)),
             ValueGenerator::Bytes { min, max } => {
                 let length = min + random.below(max - min + 1);
                 let special = [0, 0, 0x5c, 0x27, 0x22, 0x0a, 0x1a, 0xff];
@@ -208,6 +208,17 @@ fn random_text(random: &mut Random, words: &[&str], max: u64) -> String {
         let word = random.pick(words);
         if (text.chars().count() + word.chars().count()) as u64 <= max {
             text.push_str(word);
+        }
+    }
+    text
+}
+
+/// Returns text whose latin1 bytes are not multibyte UTF-8, for which a job needs a source encoding.
+fn latin_text(random: &mut Random, max: u64) -> String {
+    let mut text = random_text(random, LATIN, max);
+    for lead in ['é', 'ß'] {
+        for continuation in ['¤', '€', '£'] {
+            text = text.replace(&format!("{lead}{continuation}"), &format!("{lead}þ"));
         }
     }
     text
