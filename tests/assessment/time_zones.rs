@@ -2,6 +2,7 @@
 
 use test_support::processes::sterna_command::Sterna;
 use test_support::test_env::Kind::{Mariadb, Postgres, Sqlite};
+use test_support::test_env::shared_postgres;
 
 use super::fixture::{Migration, assert_true, until_true};
 
@@ -130,4 +131,37 @@ async fn own_column_keeps_its_zone_when_the_precision_changes() {
     job.source.exec(&changes).await;
     until_true(&job.target, "at = '2024-01-01 17:00:00.5Z' FROM t").await;
     live.complete().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_outside_utc_needs_a_decision_for_affected_columns() {
+    let source = "CREATE TABLE shifted (at timestamptz); INSERT INTO shifted VALUES ('2024-01-01 00:00Z');
+        CREATE TABLE filled (at timestamp DEFAULT CURRENT_TIMESTAMP); CREATE TABLE plain (at timestamp)";
+    let job = Migration::new((Postgres, source), (Mariadb, "")).await;
+    let name = &job.source.name;
+    let set_zone = format!("ALTER DATABASE {name} SET TimeZone = 'Asia/Tokyo'");
+    shared_postgres().sql("postgres", &set_zone);
+    let clone = async |args: &[&str]| {
+        let command = job.env.clone(&job.source, &job.target, args);
+        command.run().await
+    };
+    for (table, words) in [
+        ("shifted", ["ST1009", "--time-zone"]),
+        ("filled", ["ST2011", "changed-results:"]),
+    ] {
+        let refused = clone(&["-t", table]).await;
+        assert!(
+            words.iter().all(|word| refused.stderr.contains(word)),
+            "{refused}"
+        );
+    }
+    let is_empty = "count(*) = 0 FROM information_schema.tables
+        WHERE table_schema = DATABASE() AND table_name IN ('shifted', 'filled')";
+    assert_true(&job.target, &[is_empty]).await;
+    clone(&["-t", "plain"]).await.expect_ok();
+
+    job.assess(&["-x", "plain"]).await;
+    job.enable_choices();
+    job.run_job("clone", &[]).await.expect_ok();
+    assert_true(&job.target, &["at = '2024-01-01 09:00' FROM shifted"]).await;
 }

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::behavior::definitions::{self, omitted_definitions};
+use super::behavior::server_zones::ServerZones;
 use super::behavior::{column_decisions, own_schema};
 use super::decision::{Decision, JobSetting, list_names};
 use super::finding::Finding;
@@ -74,18 +75,20 @@ impl Proposal {
 }
 
 /// Returns the decisions for the scanned job `spec` and its `plan`. A fix of `findings` that changes
-/// a type family becomes a choice. `source_zone` is the time zone of the source server.
+/// a type family becomes a choice.
 pub fn make_decisions(
     catalog: &Catalog,
     (spec, plan): (JobSpec, Plan),
     findings: &mut [Finding],
     scanned: &BTreeMap<String, TableVerdict>,
-    source_zone: Option<&str>,
+    zones: &ServerZones,
 ) -> Vec<Decision> {
     let mut decisions = group_findings(&spec, &plan, findings);
     // The check `omissions` reports why a job cannot be planned with its schema objects.
     let mut job = Proposal::new(catalog, spec.clone()).unwrap_or(Proposal { spec, plan });
-    decisions.extend(definitions::unaccepted_omissions(&job.spec, &job.plan));
+    decisions.extend(definitions::unaccepted_omissions(
+        &job.spec, &job.plan, zones,
+    ));
     if job.spec.target.is_archive() {
         return decisions;
     }
@@ -97,7 +100,7 @@ pub fn make_decisions(
             job = trial;
         }
     }
-    for mut decision in column_decisions(&job.spec, &job.plan, scanned, source_zone) {
+    for mut decision in column_decisions(&job.spec, &job.plan, scanned, Some(zones)) {
         match job.try_decision(catalog, &mut decision) {
             Some((trial, true)) if decision.is_active => job = trial,
             Some(_) => decision.is_active = false,

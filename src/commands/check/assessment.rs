@@ -108,8 +108,8 @@ async fn assess(
     let mut findings = collect_findings(catalog, &input.spec, job, &input.target_tables, scanned);
     findings.splice(..0, target_findings(given, input));
     findings.sort_by_key(|finding| finding.severity);
-    let zone = assessment_input::source_time_zone(given, secrets).await;
-    let mut decisions = make_decisions(catalog, planned, &mut findings, scanned, zone.as_deref());
+    let zones = Box::pin(assessment_input::server_zones(given, secrets)).await;
+    let mut decisions = make_decisions(catalog, planned, &mut findings, scanned, &zones);
     for decision in &mut decisions {
         Box::pin(assessment_input::try_on_target(decision, input, secrets)).await;
     }

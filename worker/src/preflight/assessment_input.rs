@@ -1,6 +1,7 @@
 //! Inspects both databases for an assessment, and advises one where it is needed. Modifies nothing.
 
 use common::assessment::behavior::find_open_decisions;
+use common::assessment::behavior::server_zones::ServerZones;
 use common::assessment::decision::{Decision, JobSetting};
 use common::assessment::planning::one_time_copy;
 use common::base::error_code::Code;
@@ -9,7 +10,7 @@ use common::plan::preflight_result::{Check, CheckOutcome, CheckScope};
 use common::schema::{Catalog, TableSchema};
 use common::spec::job::{JobSpec, TargetMode};
 use connector_base::shared::connection::secrets::Secrets;
-use connector_base::{Result, Role};
+use connector_base::{Connector, Result, Role};
 
 use super::overwritten_tables::{OverwrittenTable, find_overwritten_tables};
 use crate::connector;
@@ -61,10 +62,23 @@ pub async fn inspect(spec: &JobSpec, secrets: &Secrets) -> Result<AssessmentInpu
     })
 }
 
-/// Returns the time zone that the source server gives new sessions, if it can be read.
-pub async fn source_time_zone(spec: &JobSpec, secrets: &Secrets) -> Option<String> {
-    let source = connector::open(&spec.source, secrets).ok()?;
-    source.default_time_zone().await.ok()?
+/// Returns the servers' time zones. The check `time-zone` reports a failure to read them.
+pub async fn server_zones(spec: &JobSpec, secrets: &Secrets) -> ServerZones {
+    let ends = [&spec.source, &spec.target].map(|end| connector::open(end, secrets));
+    match &ends {
+        [Ok(source), Ok(target)] => read_zones(&**source, &**target).await.unwrap_or_default(),
+        _ => ServerZones::default(),
+    }
+}
+
+pub(super) async fn read_zones(
+    source: &dyn Connector,
+    target: &dyn Connector,
+) -> Result<ServerZones> {
+    Ok(ServerZones {
+        source: source.default_time_zone().await?,
+        target: target.default_time_zone().await?,
+    })
 }
 
 /// Turns a decision for a case-insensitive type into a choice if the target cannot provide the type.

@@ -31,6 +31,7 @@ mod text_encoding;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use common::assessment::behavior::server_zones::{ServerZones, TIME_ZONE_CHECK};
 use common::base::error_code::{Code, ErrorClass, Failure};
 use common::base::id::JobUid;
 use common::base::remedy::{Action, Remedy};
@@ -44,7 +45,7 @@ use common::spec::job::{FollowMode, JobSpec, TargetMode};
 use common::transform::table_schema;
 use common::verify::schema_drift_and_failures::replan;
 use connector_base::shared::connection::secrets::Secrets;
-use connector_base::shared::preflight::check_result_builders::format_name_list;
+use connector_base::shared::preflight::check_result_builders::{check_not_run, format_name_list};
 use connector_base::{CheckRequest, Connector, Error, Inspection, Result, Role, TargetTableState};
 
 pub use self::overwritten_tables::{OverwrittenTable, find_overwritten_tables, list_target_tables};
@@ -236,7 +237,7 @@ pub(crate) async fn check_catalog(
     {
         ties = Box::pin(check_ties((source, target), &plan, spec, Side::Target)).await;
     }
-    let conversions = Box::pin(check_conversions(source, spec, planned)).await;
+    let conversions = Box::pin(check_conversions(source, target, spec, planned)).await;
     let catalog = planned.catalog();
     definitions
         .into_iter()
@@ -263,6 +264,7 @@ pub(crate) async fn check_catalog(
 /// replication continue with the answers of their parent job.
 async fn check_conversions(
     source: &dyn Connector,
+    target: &dyn Connector,
     spec: &JobSpec,
     planned: &PlannedCatalog<'_>,
 ) -> Vec<Check> {
@@ -278,7 +280,14 @@ async fn check_conversions(
     let Some(plan) = planned.plan() else {
         return Vec::new();
     };
-    Vec::from_iter(text_encoding::check(source, &plan).await)
+    let mut checks = Vec::from_iter(text_encoding::check(source, &plan).await);
+    if ServerZones::are_needed(spec, &plan) {
+        checks.extend(match assessment_input::read_zones(source, target).await {
+            Ok(zones) => zones.check(spec, &plan),
+            Err(error) => Some(check_not_run(TIME_ZONE_CHECK, CheckScope::Both, error)),
+        });
+    }
+    checks
 }
 
 /// Runs the preflight checks of a job whose databases were already inspected. Omits the checks of

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::columns::column_names;
+use super::server_zones::ServerZones;
 use super::values::{like_patterns, time_zone};
 use crate::assessment::decision::{Decision, JobSetting};
 use crate::assessment::finding::Severity;
@@ -133,7 +134,7 @@ fn reverse_rounding(spec: &JobSpec, plan: &Plan) -> Option<Decision> {
     if !spec.accept.contains(&LossAcceptance::reverse_rounding()) {
         // The zone that the user has yet to state may repeat an hour.
         names.extend(
-            time_zone(spec, plan, None)
+            time_zone(spec, plan, &ServerZones::default())
                 .into_iter()
                 .flat_map(|it| it.subjects),
         );
@@ -173,8 +174,13 @@ fn replica_identity(spec: &JobSpec, plan: &Plan) -> Option<Decision> {
 }
 
 /// Asks for the omissions without whose acceptance the job is refused.
-pub(crate) fn unaccepted_omissions(spec: &JobSpec, plan: &Plan) -> Vec<Decision> {
-    let inventory = plan.inventory();
+pub(crate) fn unaccepted_omissions(
+    spec: &JobSpec,
+    plan: &Plan,
+    zones: &ServerZones,
+) -> Vec<Decision> {
+    let mut inventory = plan.inventory();
+    inventory.extend(zones.changed_defaults(spec, plan));
     let decide = |(consequence, open): (Consequence, Vec<&Item>)| {
         let code = Accepted::for_omission(consequence)?.code();
         let acceptances = open.iter().filter_map(|item| item.acceptance());

@@ -8,9 +8,11 @@ pub(super) mod columns;
 pub(super) mod definitions;
 pub(super) mod evidence;
 pub mod own_schema;
+pub mod server_zones;
 mod values;
 
 use self::evidence::Scanned;
+use self::server_zones::ServerZones;
 use super::decision::Decision;
 use crate::plan::Plan;
 use crate::spec::job::JobSpec;
@@ -22,16 +24,16 @@ pub fn find_open_decisions(spec: &JobSpec, plan: &Plan) -> Vec<Decision> {
     decisions
 }
 
-/// `source_zone` is the time zone of the source server, if it is known.
+/// Without `zones`, the time zones are left to [`ServerZones::check`].
 pub(super) fn column_decisions(
     spec: &JobSpec,
     plan: &Plan,
     scanned: &Scanned,
-    source_zone: Option<&str>,
+    zones: Option<&ServerZones>,
 ) -> Vec<Decision> {
     let decisions = [
-        values::time_zone(spec, plan, source_zone),
-        source_zone.and_then(|zone| values::session_time_zone(plan, zone)),
+        zones.and_then(|zones| values::time_zone(spec, plan, zones)),
+        zones.and_then(|zones| values::session_time_zone(plan, zones)),
         booleans::numbers(spec, plan, scanned),
         booleans::words(spec, plan, scanned),
         values::letter_case(spec, plan, scanned),

@@ -3,25 +3,23 @@
 use super::columns::{ColumnPair, casts_by_type, column_names};
 use super::evidence::{Scanned, is_unopposed};
 use super::own_schema;
+use super::server_zones::ServerZones;
 use crate::assessment::decision::{Decision, JobSetting, list_names};
+use crate::assessment::finding::Severity;
 use crate::engine::type_name_parser::parse_canonical_type;
 use crate::engine::value_storage::SpecialType;
 use crate::plan::Plan;
 use crate::plan::mapping::case_insensitive::{REMAINING_DIFFERENCES, lost_columns};
 use crate::plan::mapping::{find_origin, find_source_cast, find_time_zone, needs_time_zone};
 use crate::row::conversion::Zone;
-use crate::schema::{CanonicalType as T, ColumnDefault};
+use crate::schema::CanonicalType as T;
 use crate::spec::cast::CastClause;
 use crate::spec::job::JobSpec;
 
-const UTC: &str = "UTC";
+pub(super) const UTC: &str = "UTC";
 
 /// Asks for the time zone of the values that have one on only one side.
-pub(super) fn time_zone(
-    spec: &JobSpec,
-    plan: &Plan,
-    source_zone: Option<&str>,
-) -> Option<Decision> {
+pub(super) fn time_zone(spec: &JobSpec, plan: &Plan, zones: &ServerZones) -> Option<Decision> {
     let (from, to, mut names) = (plan.source.engine, plan.target.engine, Vec::new());
     for table in &plan.tables {
         let rows = table.unconverted_rows();
@@ -38,6 +36,7 @@ pub(super) fn time_zone(
             }
         }
     }
+    let source_zone = zones.source.as_deref();
     let guess = source_zone.filter(|it| parse_server_zone(it).is_some());
     let mut advice = "the zone is a guess: state the one in which the application writes, such as \
         Europe/Berlin (Django and Rails write UTC by default), and assess again to find times that \
@@ -53,7 +52,10 @@ pub(super) fn time_zone(
     }
     let description =
         "only one side stores a time zone, and the other side's times are taken as UTC";
-    let decision = Decision::new("time-zone", names, description)?;
+    let mut decision = Decision::new("time-zone", names, description)?;
+    if !zones.are_utc() {
+        decision.severity = Severity::Blocking;
+    }
     Some(decision.with_choice(
         vec![JobSetting::TimeZone(guess.unwrap_or(UTC).to_owned())],
         advice,
@@ -61,26 +63,20 @@ pub(super) fn time_zone(
 }
 
 /// Rejects abbreviations: EST and GMT parse as fixed offsets, but may stand for a zone's winter.
-fn parse_server_zone(name: &str) -> Option<Zone> {
+pub(super) fn parse_server_zone(name: &str) -> Option<Zone> {
     Zone::parse(name)
         .ok()
         .filter(|_| name == UTC || name.contains(['/', ':']))
 }
 
-/// Names the columns that a server fills or displays in its own time zone, unless that is UTC.
-pub(crate) fn session_time_zone(plan: &Plan, zone: &str) -> Option<Decision> {
-    if plan.source.engine == plan.target.engine
-        || parse_server_zone(zone).is_some_and(|it| it.is_utc())
-    {
-        return None;
-    }
+/// Names the instants that the target displays in another time zone than the source.
+pub(crate) fn session_time_zone(plan: &Plan, zones: &ServerZones) -> Option<Decision> {
+    let differs = plan.source.engine != plan.target.engine && zones.differ();
+    let zone = zones.source.as_deref().filter(|_| differs)?;
     let names = column_names(plan, |it| {
-        matches!(
-            it.source.default,
-            Some(ColumnDefault::CurrentTimestamp { .. })
-        ) || matches!(it.source.canonical, T::Timestamp { .. })
+        matches!(it.source.canonical, T::Timestamp { .. })
     });
-    let description = format!("the source server fills or displays these times in the zone {zone}");
+    let description = format!("the source server displays these times in the zone {zone}");
     let advice = "make sure that the application's sessions have the same time zone on the target";
     Some(Decision::new("session-time-zone", names, description)?.with_choice(Vec::new(), advice))
 }

@@ -56,6 +56,16 @@ impl Zone {
         !self.has_transitions() && self.rules.to_offset(jiff::Timestamp::UNIX_EPOCH) == Offset::UTC
     }
 
+    /// Returns whether both zones have the same offsets under their current rules, which the year
+    /// 2100 stands for.
+    pub(crate) fn has_same_offsets(&self, other: &Zone) -> bool {
+        const START_SECONDS: i64 = 4_102_444_800;
+        (0..365_i64).all(|day| {
+            jiff::Timestamp::from_second(START_SECONDS + day * 86_400)
+                .is_ok_and(|time| self.rules.to_offset(time) == other.rules.to_offset(time))
+        })
+    }
+
     /// Returns whether the offset has ever changed, so that the zone has gaps or overlaps.
     pub(crate) fn has_transitions(&self) -> bool {
         self.rules.following(jiff::Timestamp::MIN).next().is_some()

@@ -129,6 +129,10 @@ impl Connector for Postgres {
         Box::pin(catalog::inventory::enumerate(&self.host, spec)).await
     }
 
+    async fn default_time_zone(&self) -> Result<Option<String>> {
+        Ok(Box::pin(self.host.default_time_zone()).await?)
+    }
+
     async fn locale(&self, _: &JobSpec) -> Result<Option<DatabaseLocale>> {
         Box::pin(catalog::inventory::read_locale(&self.host)).await
     }

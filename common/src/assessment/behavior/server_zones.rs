@@ -1,0 +1,140 @@
+//! Decides from the servers' time zones whether a job may assume UTC, and which defaults change.
+
+use super::columns::ColumnPair;
+use super::values::{UTC, parse_server_zone, time_zone};
+use crate::assessment::decision::list_names;
+use crate::base::error_code::Code;
+use crate::plan::Plan;
+use crate::plan::mapping::{find_origin, find_time_zone};
+use crate::plan::preflight_result::{Check, CheckScope};
+use crate::schema::inventory::{Consequence, Item, Reason};
+use crate::schema::{CanonicalType, ColumnDefault};
+use crate::spec::job::JobSpec;
+
+/// The name of [`ServerZones::check`].
+pub const TIME_ZONE_CHECK: &str = "time-zone";
+
+/// The time zones that the servers give new sessions. A file or backup has none, and counts as UTC.
+#[derive(Clone, Debug, Default)]
+pub struct ServerZones {
+    pub source: Option<String>,
+    pub target: Option<String>,
+}
+
+impl ServerZones {
+    /// Returns whether some zones could give [`ServerZones::check`] a finding.
+    pub fn are_needed(spec: &JobSpec, plan: &Plan) -> bool {
+        clock_columns(plan).next().is_some() || time_zone(spec, plan, &Self::default()).is_some()
+    }
+
+    /// Fails if a column lacks the zone that its conversion needs, and lists the defaults that change.
+    pub fn check(&self, spec: &JobSpec, plan: &Plan) -> Option<Check> {
+        let [source, target] = self.names();
+        let zones = format!("the source uses the time zone {source} and the target {target}");
+        let items = self.changed_defaults(spec, plan);
+        let check = match time_zone(spec, plan, self).filter(|_| !self.are_utc()) {
+            Some(decision) => {
+                let columns = list_names(&decision.subjects);
+                let found = format!("{zones}, and only one side stores a zone for {columns}");
+                Check::failed(TIME_ZONE_CHECK, CheckScope::Both, Code::CheckFailed, found)
+                    .means("these times would shift unless the application writes UTC")
+                    .fix(
+                        "-- pass --time-zone (`time_zone` in a job file) with the zone in which \
+                         the application writes, such as Europe/Berlin or UTC",
+                    )
+            }
+            None if items.is_empty() => return None,
+            None => Check::warning(TIME_ZONE_CHECK, CheckScope::Both, Code::CheckFound, zones)
+                .means("CURRENT_TIMESTAMP would fill new rows in another zone than the copied rows")
+                .fix("-- give the target the source's time zone"),
+        };
+        Some(check.with_items(items))
+    }
+
+    /// Returns the defaults that would store the local time of another zone than on the source.
+    pub(crate) fn changed_defaults(&self, spec: &JobSpec, plan: &Plan) -> Vec<Item> {
+        if !self.differ() {
+            return Vec::new();
+        }
+        let [source, target] = self.names();
+        // An application that writes in another zone than its server's sets that of its sessions.
+        let changed = clock_columns(plan).filter(|pair| {
+            let rows = pair.table.rows();
+            let row = rows
+                .columns
+                .iter()
+                .find(|row| pair.table.source_name(&row.name) == pair.source.name);
+            let stated = row.and_then(|row| find_time_zone(spec, &find_origin(spec, rows), row));
+            stated.is_none_or(|zone| is_same_zone(zone.name(), source))
+        });
+        let note = format!(
+            "CURRENT_TIMESTAMP stores the time in {target} instead of {source}: give the target the \
+             source's time zone, or pass --time-zone if the application's sessions set another one"
+        );
+        let items = changed.map(|pair| {
+            Item::omitted(
+                "time zone of",
+                &pair.name(),
+                Reason::NoEquivalent,
+                Consequence::Results,
+            )
+            .with_parent(pair.table.source.full_name())
+            .with_note(note.clone())
+        });
+        items.collect()
+    }
+
+    pub(super) fn are_utc(&self) -> bool {
+        self.names().iter().all(|name| is_same_zone(name, UTC))
+    }
+
+    /// Returns whether the source has a zone, and the target another one.
+    pub(super) fn differ(&self) -> bool {
+        let [source, target] = self.names();
+        self.source.is_some() && !is_same_zone(source, target)
+    }
+
+    fn names(&self) -> [&str; 2] {
+        [&self.source, &self.target].map(|zone| zone.as_deref().unwrap_or(UTC))
+    }
+}
+
+fn is_same_zone(left: &str, right: &str) -> bool {
+    let zones = parse_server_zone(left).zip(parse_server_zone(right));
+    left == right || zones.is_some_and(|(left, right)| left.has_same_offsets(&right))
+}
+
+/// Returns the columns that both engines fill with the local time of the writing session.
+fn clock_columns(plan: &Plan) -> impl Iterator<Item = ColumnPair<'_>> {
+    let is_translated = plan.source.engine != plan.target.engine;
+    ColumnPair::in_plan(plan).filter(move |pair| {
+        is_translated
+            && matches!(
+                pair.source.default,
+                Some(ColumnDefault::CurrentTimestamp { .. })
+            )
+            && matches!(pair.source.canonical, CanonicalType::DateTime { .. })
+            && matches!(pair.target.canonical, CanonicalType::DateTime { .. })
+            && pair.target.default.is_some()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn zones_are_compared_by_their_offsets() {
+        for (left, right, is_same) in [
+            ("Etc/UTC", "UTC", true),
+            ("+00:00", "UTC", true),
+            ("+09:00", "Asia/Tokyo", true),
+            ("Europe/Paris", "Europe/Berlin", true),
+            ("Europe/London", "UTC", false),
+            ("+01:00", "Europe/Berlin", false),
+            ("GMT", "UTC", false),
+        ] {
+            assert_eq!(is_same_zone(left, right), is_same, "{left} and {right}");
+        }
+    }
+}
