@@ -10,6 +10,7 @@ mod postgres_upgrade;
 mod resume;
 mod server_configurations;
 mod server_settings;
+mod server_time_zones;
 mod shared_database;
 mod snapshot;
 mod target_triggers;

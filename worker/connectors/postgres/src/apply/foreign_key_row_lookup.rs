@@ -49,5 +49,11 @@ pub(crate) async fn search_rows(
     };
     let which = search.clause(plan, Engine::Postgres, &condition);
     session.read_deadline_ms = search.deadline_ms();
-    read_matching_rows(session, host, &search.request(plan), vec![which]).await
+    session.switch_to_utc(true).await?;
+    let rows = read_matching_rows(session, host, &search.request(plan), vec![which]).await;
+    // This fails in an aborted transaction, whose rollback restores the zone.
+    let restored = session.switch_to_utc(false).await;
+    let rows = rows?;
+    restored?;
+    Ok(rows)
 }

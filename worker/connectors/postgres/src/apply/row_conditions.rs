@@ -6,7 +6,7 @@ use common::plan::TablePlan;
 use common::schema::{Column, Engine};
 use connector_base::{Error, Result};
 
-use crate::connection::copy_format::column_codec::CopyCodec;
+use crate::connection::copy_format::column_codec::{CopyCodec, utc_suffix};
 use crate::connection::copy_format::text_copy::{CopyField, unescape};
 use crate::connection::quote::{ident, quote_literal};
 
@@ -48,6 +48,7 @@ pub(crate) fn cell_literal(table: &str, field: &CopyField, cell: Option<&[u8]>) 
             ));
         }
         CopyCodec::Text => quote_bytes(cell),
+        CopyCodec::Instant => quote_bytes(&[cell, utc_suffix(cell)].concat()),
         CopyCodec::Hex => {
             let nibbles = cell.iter().flat_map(|byte| [byte >> 4, byte & 15]);
             let digits: String = nibbles

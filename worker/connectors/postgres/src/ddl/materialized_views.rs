@@ -16,12 +16,8 @@ use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
 /// Bounds the search, because views can be defined in a cycle.
 const VIEW_DEPTH_MAX: u32 = 100;
 
-/// Gives the views' queries the settings of an ordinary session. The driver's startup message hides the
-/// server's `TimeZone`, for which `log_timezone` stands in; `initdb` sets both alike.
-const APPLICATION_SETTINGS: &str = "SELECT set_config('TimeZone', coalesce((SELECT substr(c, 10) FROM \
-    pg_db_role_setting, unnest(setconfig) c WHERE c LIKE 'TimeZone=%' AND setdatabase IN (0, (SELECT oid FROM \
-    pg_database WHERE datname = current_database())) AND setrole IN (0, quote_ident(session_user)::regrole::oid) \
-    ORDER BY setrole DESC, setdatabase DESC LIMIT 1), current_setting('log_timezone')), false); \
+/// Gives the views' queries the settings of an ordinary session.
+const APPLICATION_SETTINGS: &str = "RESET TimeZone; \
     SELECT set_config(name, setting || ', ' || reset_val, false) FROM pg_settings WHERE name = 'search_path' AND \
     reset_val <> ''; RESET row_security; RESET lc_monetary";
 

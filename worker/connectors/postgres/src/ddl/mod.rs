@@ -65,6 +65,7 @@ const DDL_SETTINGS: &str = "SET check_function_bodies = off; SET client_min_mess
 /// Opens the session of a DDL task and registers it in the fence.
 pub(crate) async fn open_session(host: &PgEndpoint, work: &DdlRequest) -> Result<DdlSession> {
     let mut session = host.open_for_job(&work.job, PgPurpose::Ddl).await?;
+    session.use_database_zone().await?;
     register_in_fence(&mut session, host, work).await?;
     let same_engine = work.spec.source.engine() == Some(Engine::Postgres);
     let search_path = if same_engine {

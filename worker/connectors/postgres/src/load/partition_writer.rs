@@ -41,7 +41,7 @@ impl CopyInSpec {
             .zip(rows)
             .map(|(column, row)| CopyField {
                 name: column.name.clone(),
-                shape: column_codec::codec_for(column, &row.canonical, plan.form),
+                shape: column_codec::input_codec(column, &row.canonical, plan.form),
             })
             .collect();
         let names = idents(fields.iter().map(|field| field.name.as_str()));
@@ -228,6 +228,7 @@ pub(crate) async fn connect_target(
     host: &PgEndpoint,
 ) -> Result<(PgSession, Option<MetadataTables>)> {
     let mut session = host.open(Role::Target, PgPurpose::Load).await?;
+    session.use_database_zone().await?;
     let metadata = metadata_tables::find(&mut session, host).await?;
     Ok((session, metadata))
 }
@@ -250,6 +251,7 @@ impl LoadBackend for PostgresLoader {
         // Do not pool this session: the partition's next owner terminates the session recorded in
         // the fence, whatever it is doing by then.
         session.may_be_killed = true;
+        session.use_database_zone().await?;
         let metadata = metadata_tables::find(&mut session, &self.host).await?;
         Ok((session, metadata))
     }

@@ -99,7 +99,7 @@ impl BinaryType {
             BinaryType::Time => out.extend_from_slice(&parse_time_of_day(cell)?.0.to_be_bytes()),
             BinaryType::Timestamp => out.extend_from_slice(&timestamp_micros(cell)?.to_be_bytes()),
             BinaryType::TimestampTz => {
-                // Every session's time zone is UTC.
+                // A value without an offset is in UTC.
                 let bare = cell.strip_suffix(b"+00").unwrap_or(cell);
                 out.extend_from_slice(&timestamp_micros(bare)?.to_be_bytes());
             }
@@ -215,7 +215,7 @@ impl BinaryConverter {
             let r#type = BinaryType::from_oid(types.get(&field.name)?)?;
             let is_known = match field.shape {
                 CopyCodec::Escaped => true,
-                CopyCodec::Text => r#type != BinaryType::Bytes,
+                CopyCodec::Text | CopyCodec::Instant => r#type != BinaryType::Bytes,
                 CopyCodec::Hex => r#type == BinaryType::Bytes,
                 CopyCodec::Bits(_) => false,
             };

@@ -7,7 +7,7 @@ use connector_base::api::row_evaluator::{RowEvaluator, SelectedRow};
 use connector_base::{Result, Role};
 
 use crate::apply::row_conditions::cell_literal;
-use crate::connection::copy_format::column_codec::codec_for;
+use crate::connection::copy_format::column_codec::input_codec;
 use crate::connection::copy_format::text_copy::CopyField;
 use crate::connection::quote::ident;
 use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
@@ -18,6 +18,8 @@ pub(crate) async fn open(host: &PgEndpoint) -> Result<Box<dyn RowEvaluator>> {
     let mut session = host.open(Role::Target, PgPurpose::Read).await?;
     // Inspected definitions name their types and functions relative to this path.
     session.set_search_path(&[&host.schema]).await?;
+    // The queries evaluate constraints, as the load will.
+    session.run("SET TimeZone = DEFAULT").await?;
     Ok(Box::new(PgEvaluator(session)))
 }
 
@@ -35,7 +37,7 @@ impl RowEvaluator for PgEvaluator {
         for (at, (column, canonical)) in query.inputs.iter().enumerate() {
             let field = CopyField {
                 name: column.name.clone(),
-                shape: codec_for(column, canonical, CellForm::Canonical),
+                shape: input_codec(column, canonical, CellForm::Canonical),
             };
             let literals = rows
                 .iter()

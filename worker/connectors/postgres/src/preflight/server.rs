@@ -34,8 +34,7 @@ pub(crate) async fn run_server_checks(checker: &mut PostgresChecker<'_>) -> Vec<
         DAMAGED_PAGES_QUERY,
     ];
     checker.prefetch(&queries).await;
-    let result = check_time_zone(checker).await;
-    checks.push(checker.finish_check("time-zone", result).await);
+    checks.push(check_time_zone(checker));
     let result = check_timeouts(checker).await;
     checks.push(checker.finish_check("timeouts", result).await);
     let result = check_prepared_transactions(checker).await;
@@ -239,12 +238,10 @@ async fn check_collations(checker: &mut PostgresChecker<'_>) -> Result<Check> {
     Ok(with_fixes(check, rows.iter().map(|row| cell(row, 3))))
 }
 
-async fn check_time_zone(checker: &mut PostgresChecker<'_>) -> Result<Check> {
-    // The startup message sets TimeZone, which hides the server's default from this session.
-    let zone = checker.setting("TimeZone").await?;
-    let found =
-        format!("Sterna's sessions use TimeZone {zone}, regardless of the server's default");
-    Ok(checker.passed("time-zone", found))
+fn check_time_zone(checker: &PostgresChecker<'_>) -> Check {
+    let zone = &checker.session.server.time_zone;
+    let found = format!("sessions have TimeZone {zone}; Sterna transfers values in UTC");
+    checker.passed("time-zone", found)
 }
 
 const TIMEOUTS_QUERY: &str = "SELECT name || ' = ' || reset_val FROM pg_catalog.pg_settings WHERE name IN \

@@ -85,7 +85,7 @@ pub(crate) fn select_conversion(
         (C::Year, TypeCategory::Integer) => TextConversion::Year,
         _ => match column_codec::codec_for(column, canonical, form) {
             CopyCodec::Escaped => TextConversion::Escaped,
-            CopyCodec::Text => TextConversion::Plain,
+            CopyCodec::Text | CopyCodec::Instant => TextConversion::Plain,
             CopyCodec::Hex => TextConversion::Hex,
             CopyCodec::Bits(_) => TextConversion::Bits,
         },

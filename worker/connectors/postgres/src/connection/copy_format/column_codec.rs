@@ -73,6 +73,33 @@ pub enum CopyCodec {
     Hex,
     /// An integer, written in COPY text as a bit string of the given width.
     Bits(usize),
+    /// Input for `timestamptz`. A value without an offset is in UTC, whatever the session's zone.
+    Instant,
+}
+
+/// Like [`codec_for`], for values that are sent to the server.
+pub(crate) fn input_codec(column: &Column, canonical: &CanonicalType, form: CellForm) -> CopyCodec {
+    let is_instant = match type_category(&column.native_type) {
+        TypeCategory::TimestampTz => true,
+        TypeCategory::Other => matches!(column.canonical, CanonicalType::Timestamp { .. }),
+        _ => false,
+    };
+    if is_instant {
+        CopyCodec::Instant
+    } else {
+        codec_for(column, canonical, form)
+    }
+}
+
+/// Returns the suffix that makes a date or time without an offset a time in UTC, or else nothing.
+pub(crate) fn utc_suffix(cell: &[u8]) -> &'static [u8] {
+    // The hyphens of a date are among its first ten bytes, even with a year of six digits.
+    let is_local = cell.first().is_some_and(u8::is_ascii_digit)
+        && cell
+            .iter()
+            .skip(10)
+            .all(|byte| byte.is_ascii_digit() || b" T:.BC".contains(byte));
+    if is_local { b"+00" } else { b"" }
 }
 
 /// Returns the codec for a column whose values are exchanged in `form` with the given canonical
@@ -172,6 +199,27 @@ mod tests {
             (bit_width("bit"), bit_width("bit(12)"), bit_width("d")),
             (Some(1), Some(12), None)
         );
+    }
+
+    #[test]
+    fn only_times_without_an_offset_get_one() {
+        for local in [
+            "2026-03-01",
+            "2026-03-01 08:00:00.5",
+            "294276-12-31 23:59:59",
+            "0044-03-15 12:00:00 BC",
+        ] {
+            assert_eq!(utc_suffix(local.as_bytes()), b"+00", "{local}");
+        }
+        for other in [
+            "2026-03-01 08:00:00+00",
+            "2026-03-01T08:00:00-03:30",
+            "2026-03-01T08:00:00Z",
+            "-infinity",
+            "",
+        ] {
+            assert!(utc_suffix(other.as_bytes()).is_empty(), "{other}");
+        }
     }
 
     #[test]

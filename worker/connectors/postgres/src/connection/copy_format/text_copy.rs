@@ -9,7 +9,7 @@ use common::row::batch::{CellCursor, RowBatch};
 use connector_base::shared::byte_search;
 use connector_base::{Error, Result};
 
-use super::column_codec::CopyCodec;
+use super::column_codec::{CopyCodec, utc_suffix};
 
 /// Largest value that the server accepts, in bytes, as limited by its MaxAllocSize.
 const SERVER_CELL_MAX: usize = 0x3fff_ffff - 64;
@@ -126,7 +126,7 @@ pub(crate) fn decode_cell(
 ) -> std::result::Result<(), &'static str> {
     match codec {
         CopyCodec::Escaped => batch.push(cell),
-        CopyCodec::Text => batch.push_with(|out| unescape(cell, out)),
+        CopyCodec::Text | CopyCodec::Instant => batch.push_with(|out| unescape(cell, out)),
         CopyCodec::Hex => {
             let mut is_valid = false;
             batch.push_with(|out| is_valid = decode_bytea(cell, out).is_some());
@@ -260,6 +260,10 @@ impl<'a> TextCopyEncoder<'a> {
         match self.fields[self.column].shape {
             CopyCodec::Escaped => out.extend_from_slice(chunk),
             CopyCodec::Hex => append_hex(chunk, out),
+            CopyCodec::Instant => {
+                escape(chunk, out);
+                out.extend_from_slice(utc_suffix(chunk));
+            }
             CopyCodec::Text | CopyCodec::Bits(_) => {
                 if chunk.contains(&0) {
                     return Err(self.unrepresentable_error(

@@ -8,6 +8,7 @@ mod endpoint;
 pub(crate) mod instance_identity;
 pub(crate) mod pooler_detection;
 mod setup;
+mod time_zone;
 
 use std::time::Duration;
 
@@ -56,6 +57,8 @@ pub(crate) struct PgServerInfo {
     pub has_sql_functions: bool,
     /// True if the session can write, and the database has an enabled event trigger outside extensions.
     pub has_event_triggers: bool,
+    /// The `TimeZone` with which the session started.
+    pub time_zone: String,
 }
 
 impl PgServerInfo {
@@ -82,6 +85,8 @@ pub(crate) struct PgSession {
     pub may_be_killed: bool,
     /// True if the session may hold advisory locks or unflushed write statistics.
     needs_cleanup: bool,
+    /// True after [`PgSession::use_database_zone`], unless that zone is UTC.
+    is_in_local_zone: bool,
     /// The last setup, if it was for reading and no statement has changed the session since.
     read_setup: Option<RecentSetup>,
     /// The result of the last search for the metadata tables.
@@ -96,6 +101,9 @@ impl BatchSession for PgSession {
     type Error = PgError;
 
     async fn run_queries(&mut self, queries: &[String]) -> Result<Vec<StatementOutput>, PgError> {
+        if self.is_in_local_zone {
+            return self.run_queries_in_utc(queries).await;
+        }
         self.run_statements(queries, limits::CATALOG_DEADLINE_MS)
             .await
     }
@@ -122,6 +130,7 @@ impl PgSession {
             ticket: None,
             may_be_killed: false,
             needs_cleanup: false,
+            is_in_local_zone: false,
             read_setup: None,
             metadata: None,
             server,
@@ -229,7 +238,7 @@ impl PgSession {
         sql: &str,
         deadline_ms: u64,
     ) -> Result<Vec<TextRow>, PgError> {
-        let sql = &*adapt_statements(sql, self.server.version_num);
+        let sql = &*self.query_in_utc(adapt_statements(sql, self.server.version_num));
         self.track_transaction(sql);
         let conn = self.begin_statement()?;
         let deadline = Duration::from_millis(deadline_ms);

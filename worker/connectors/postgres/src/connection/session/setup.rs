@@ -94,7 +94,7 @@ impl PgSession {
             return Err(PgError::unreachable(what));
         }
         let is_path_restored = self.server.has_sql_functions;
-        self.server = parse_server_info(&info);
+        self.server = parse_server_info(&info, rows.get(1));
         self.watch = SessionWatch::new(host, self.server.pid);
         if purpose == PgPurpose::Read && !is_path_restored && self.server.has_sql_functions {
             self.run(RESTORE_SEARCH_PATH).await?;
@@ -113,7 +113,8 @@ impl PgSession {
         Ok(rows.first().is_some_and(|row| text_column(row, 0) == "off"))
     }
 
-    /// The first result row is the read-only default, and the last is for [`parse_server_info`].
+    /// The first result row is the read-only default. The second and the last are for
+    /// [`parse_server_info`].
     fn setup_statements(
         &self,
         host: &PgEndpoint,
@@ -122,6 +123,7 @@ impl PgSession {
     ) -> Vec<String> {
         let mut statements = vec![
             "SHOW default_transaction_read_only".to_owned(),
+            "SHOW TimeZone".to_owned(),
             session_settings(purpose, self.role),
         ];
         let mut path = quote_literal(&ident(&host.schema));
@@ -163,7 +165,7 @@ impl PgSession {
     }
 }
 
-fn parse_server_info(row: &TextRow) -> PgServerInfo {
+fn parse_server_info(row: &TextRow, zone: Option<&TextRow>) -> PgServerInfo {
     PgServerInfo {
         version: text_column(row, 0),
         version_num: ServerVersion(number_column(row, 1) as u32),
@@ -174,6 +176,7 @@ fn parse_server_info(row: &TextRow) -> PgServerInfo {
         started_us: number_column(row, 6),
         has_sql_functions: text_column(row, 7) == "true",
         has_event_triggers: text_column(row, 9) == "true",
+        time_zone: zone.map(|zone| text_column(zone, 0)).unwrap_or_default(),
     }
 }
 

@@ -240,7 +240,8 @@ impl PostgresConnectOptions {
         wire: &mut BufferedSocket,
         protocol: Protocol,
     ) -> Result<Vec<u8>, ConnectError> {
-        // Poolers reject most other parameters; sessions set those with statements.
+        // Poolers reject most other parameters; sessions set those with statements. A TimeZone here
+        // would hide the database's own.
         let mut parameters = vec![
             ("user", self.user.as_str()),
             ("database", &self.database),

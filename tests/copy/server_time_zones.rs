@@ -1,0 +1,59 @@
+//! The user's expressions on servers whose time zone is not UTC.
+
+use test_support::processes::sterna_command::{TestDir, clone, short_wait};
+use test_support::servers::postgres::PgServer;
+
+/// The first sale is in February in UTC, and the last two are in the hour that Berlin repeats.
+const SALES: &str = "
+CREATE FUNCTION day_of(timestamptz) RETURNS date IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN $1::date; END';
+CREATE TABLE sale (at timestamptz PRIMARY KEY CHECK (at >= date '2026-03-01'),
+  day date GENERATED ALWAYS AS (day_of(at)) STORED);
+CREATE INDEX ON sale (day_of(at));
+INSERT INTO sale VALUES ('2026-03-01 00:30'), ('2026-10-25 02:30+02'), ('2026-10-25 02:30+01');
+CREATE MATERIALIZED VIEW first_day AS SELECT min(at)::date FROM sale;
+CREATE VIEW recent AS SELECT day FROM sale WHERE at > '2026-06-01 00:00+00'";
+
+const RESULTS: &str = "TABLE sale ORDER BY 1; TABLE first_day; SET enable_seqscan = off;
+    SELECT count(*) FROM sale WHERE day_of(at) = '2026-03-01'";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn postgres_evaluates_expressions_in_the_zone_of_the_database() {
+    let server = PgServer::start(&["timezone=Europe/Berlin"]);
+    for name in ["shop", "copy", "plain", "from_sqlite"] {
+        server.create(name);
+    }
+    server.sql("shop", SALES);
+    let (dir, source, target) = (TestDir::new(), server.url("shop"), server.url("copy"));
+    let command = || clone(&dir, &source, &target).args(&["--follow", "--progress", "plain"]);
+    let mut following = command().spawn();
+    following.wait_output("in sync", short_wait()).await;
+    server.sql(
+        "shop",
+        "INSERT INTO sale VALUES ('2026-03-01 00:45'); DELETE FROM sale WHERE at = '2026-10-25 02:30+01'",
+    );
+    following.signal("INT");
+    following.finish(short_wait()).await;
+    command().args(&["--complete"]).ok().await;
+    assert_eq!(server.sql("copy", RESULTS), server.sql("shop", RESULTS));
+
+    // Between engines, values have no offset.
+    let tables = "CREATE TABLE a (id int PRIMARY KEY, at timestamptz); CREATE TABLE b (LIKE a INCLUDING ALL)";
+    server.sql("from_sqlite", tables);
+    server.sql("plain", tables);
+    server.sql(
+        "plain",
+        "INSERT INTO a VALUES (1, '2026-10-25 02:30+02'), (2, '2026-10-25 02:30+01'); INSERT INTO b TABLE a",
+    );
+    let file = format!("sqlite:{}", dir.file("sales.db"));
+    let (plain, back) = (server.url("plain"), server.url("from_sqlite"));
+    clone(&TestDir::new(), &plain, &file)
+        .args(&["--time-zone", "UTC"])
+        .ok()
+        .await;
+    clone(&TestDir::new(), &file, &back)
+        .args(&["--time-zone", "UTC", "--target-mode", "truncate"])
+        .ok()
+        .await;
+    let rows = "TABLE a UNION ALL TABLE b ORDER BY 1";
+    assert_eq!(server.sql("from_sqlite", rows), server.sql("plain", rows));
+}
