@@ -4,6 +4,7 @@
 mod clone_basics;
 mod counters;
 pub(crate) mod engine_pairs;
+mod fips_mode;
 mod memory_limits;
 mod old_versions;
 mod postgres_upgrade;

@@ -219,7 +219,7 @@ impl SqlDialect for PostgresSql {
             O::AddMonths => "({0} + INTERVAL '{1} months')",
             O::DaysBetween => "({0} - {1})",
             O::RandomUuid => "gen_random_uuid()",
-            O::RandomHex => "md5(CAST(gen_random_uuid() AS text))",
+            O::RandomHex => "substr(encode(sha256(uuid_send(gen_random_uuid())), 'hex'), 1, 32)",
             O::Join { distinct, ordered } => match (distinct, ordered) {
                 (false, false) => "string_agg({0}, {1})",
                 (false, true) => "string_agg({0}, {1} ORDER BY {2})",

@@ -11,7 +11,9 @@ use common::spec::job::{FollowMode, JobSpec};
 use connector_base::api::large_objects::{LISTED_MAX, LargeObject, unreadable_item};
 use connector_base::{Error, Result};
 
-use crate::connection::session::PgSession;
+use crate::connection::md5_hash::md5_hex;
+use crate::connection::session::{PgSession, TextRow};
+use crate::connection::version::Feature;
 
 /// Condition on `pg_largeobject_metadata m`. `pg_read_all_data` does not cover large objects.
 pub(crate) const IS_READABLE: &str = "(current_setting('is_superuser')::bool OR \
@@ -22,26 +24,82 @@ pub(crate) const IS_READABLE: &str = "(current_setting('is_superuser')::bool OR 
 /// The digest chains the hashes of blocks of this size. Backups store it, so it must not change.
 const BLOCK_BYTES: usize = 1 << 20;
 
+/// The SQLSTATE with which `md5` fails in FIPS mode.
+const INTERNAL_ERROR: &str = "XX000";
+
 /// Implements `Connector::large_objects`.
 pub(crate) async fn list_objects(
     session: &mut PgSession,
     range: RangeInclusive<u32>,
 ) -> Result<Vec<LargeObject>> {
-    let (first, last) = range.into_inner();
-    let sql = format!(
-        "SELECT json_build_object('number', m.id::int8, 'digest', CASE WHEN {IS_READABLE} THEN (WITH \
-         RECURSIVE b(n, size, hash) AS (SELECT 0::int8, {BLOCK_BYTES}, ''::text UNION ALL SELECT n + 1, \
+    let digest = format!(
+        "(WITH RECURSIVE b(n, size, hash) AS (SELECT 0::int8, {BLOCK_BYTES}, ''::text UNION ALL SELECT n + 1, \
          length(data), md5(hash || md5(data)) FROM b, LATERAL (SELECT lo_get(m.id, n * {BLOCK_BYTES}, \
          {BLOCK_BYTES}) OFFSET 0) block(data) WHERE size = {BLOCK_BYTES}) SELECT hash FROM b WHERE size < \
-         {BLOCK_BYTES}) END, 'owner', m.lomowner::regrole::text, 'privileges', (SELECT coalesce(json_agg(\
+         {BLOCK_BYTES})"
+    );
+    let mut sql = list_query(&range, &digest);
+    let has_savepoint = session.is_in_transaction() && session.server.has(Feature::OpensslMd5);
+    if has_savepoint {
+        sql = format!("SAVEPOINT sterna_md5; {sql}; RELEASE sterna_md5");
+    }
+    match session.rows_within(&sql, limits::DDL_DEADLINE_MS).await {
+        Err(failed)
+            if failed.sqlstate == INTERNAL_ERROR && session.server.has(Feature::OpensslMd5) => {}
+        rows => return parse_objects(&rows?),
+    }
+    Box::pin(list_without_md5(session, range, has_savepoint)).await
+}
+
+/// Reads the objects and computes the same digests on the client.
+async fn list_without_md5(
+    session: &mut PgSession,
+    range: RangeInclusive<u32>,
+    has_savepoint: bool,
+) -> Result<Vec<LargeObject>> {
+    if has_savepoint {
+        session
+            .run("ROLLBACK TO sterna_md5; RELEASE sterna_md5")
+            .await?;
+    }
+    let mut objects = parse_objects(&session.rows(&list_query(&range, "''")).await?)?;
+    for object in &mut objects {
+        let (number, mut offset) = (object.number, 0_u64);
+        while let Some(digest) = &mut object.digest {
+            // An object that was deleted meanwhile counts as empty, and differs in the next list.
+            let sql = format!(
+                "SELECT encode(lo_get(oid, {offset}, {BLOCK_BYTES}), 'hex') FROM pg_largeobject_metadata \
+                 WHERE oid = {number}::oid"
+            );
+            let digits = session.scalar(&sql).await?.unwrap_or_default();
+            let block = hex::decode(digits).unwrap_or_default();
+            digest.push_str(&md5_hex(&block));
+            *digest = md5_hex(digest.as_bytes());
+            if block.len() < BLOCK_BYTES {
+                break;
+            }
+            offset += BLOCK_BYTES as u64;
+        }
+    }
+    Ok(objects)
+}
+
+/// `digest` is the expression for the digest of a readable object `m`.
+fn list_query(range: &RangeInclusive<u32>, digest: &str) -> String {
+    let (first, last) = (range.start(), range.end());
+    format!(
+        "SELECT json_build_object('number', m.id::int8, 'digest', CASE WHEN {IS_READABLE} THEN {digest} \
+         END, 'owner', m.lomowner::regrole::text, 'privileges', (SELECT coalesce(json_agg(\
          json_build_array(role, name, is_grantable) ORDER BY role COLLATE \"C\", name), '[]') FROM (SELECT \
          CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END, privilege_type, \
          bool_or(is_grantable) FROM aclexplode(nullif(m.lomacl, '{{}}')) WHERE grantee <> m.lomowner GROUP BY \
          1, 2) p(role, name, is_grantable)), 'comment', obj_description(m.id, 'pg_largeobject'))::text FROM \
          (SELECT oid AS id, lomowner, lomacl FROM pg_largeobject_metadata WHERE oid BETWEEN {first}::oid AND \
          {last}::oid ORDER BY oid LIMIT {LISTED_MAX}) m ORDER BY m.id"
-    );
-    let rows = session.rows_within(&sql, limits::DDL_DEADLINE_MS).await?;
+    )
+}
+
+fn parse_objects(rows: &[TextRow]) -> Result<Vec<LargeObject>> {
     let objects = rows
         .iter()
         .flatten()

@@ -9,6 +9,7 @@ pub(crate) mod load_probe;
 pub(crate) mod lock_holders;
 mod lock_probe;
 pub(crate) mod managed_services;
+pub(crate) mod md5_hash;
 pub(crate) mod pg_stat_visibility;
 pub(crate) mod quote;
 pub(crate) mod replication;

@@ -38,6 +38,7 @@ use super::schema_history::{VersionsByTable, decode_versions};
 use super::standby;
 use super::wal_end::current_wal_end;
 use crate::catalog::table_queries::query_as;
+use crate::connection::md5_hash::short_md5_hex;
 use crate::connection::session::PgEndpoint;
 use crate::connection::version::Feature;
 
@@ -91,7 +92,8 @@ struct PendingSchemaChanges {
 #[derive(Debug, Deserialize)]
 struct SchemaPollRow {
     seen: String,
-    objects: String,
+    /// The lists of the tables' OIDs and files, of which positions store the hashes.
+    objects: Vec<String>,
     metadata: u64,
     tables: Vec<PolledTable>,
 }
@@ -275,14 +277,21 @@ impl SchemaPoller {
     ) -> Result<(PolledCatalogState, Vec<ExaminedTable>)> {
         let (mut known, mut tables) = (PolledCatalogState::default(), Vec::new());
         for answer in self.query(catalog, plans, all).await? {
-            (known.snapshot, known.tables_hash) = (answer.seen, answer.objects);
+            known.snapshot = answer.seen;
+            known.tables_hash = String::from_iter(
+                answer
+                    .objects
+                    .iter()
+                    .map(|list| short_md5_hex(list.as_bytes())),
+            );
             known.metadata_hash = answer.metadata;
             known.lsn = if known.snapshot == self.state.snapshot && !all {
                 self.state.lsn
             } else {
                 standby::wal_end_lsn(catalog.session().await?).await?
             };
-            for seen in answer.tables {
+            for mut seen in answer.tables {
+                seen.hash_partitions();
                 tables.push(Box::pin(self.examine_table(catalog, plans, seen, &mut known)).await?);
             }
         }

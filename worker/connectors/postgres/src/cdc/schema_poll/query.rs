@@ -118,7 +118,7 @@ pub(crate) fn poll_query(
     version: ServerVersion,
 ) -> String {
     if list.is_empty() {
-        return "SELECT pg_current_snapshot()::text AS seen, '' AS objects, 0 AS metadata, '[]'::json AS tables"
+        return "SELECT pg_current_snapshot()::text AS seen, '[]'::json AS objects, 0 AS metadata, '[]'::json AS tables"
             .to_owned();
     }
     // On the first poll, no row counts as new, but all columns are compared with the plan.
@@ -144,7 +144,7 @@ pub(crate) fn poll_query(
          pg_snapshot_xmax(pg_current_snapshot())::text::int8 AS next), v(no, schema, name, whole, key, \
          is_primary, oid, key_numbers, files, hash, age, seen) AS (VALUES {}), {ctes}, {METADATA_CTE} \
          SELECT pg_current_snapshot()::text AS \
-         seen, (SELECT left(md5(string_agg(concat(t.no, ':', t.oid), ',' ORDER BY t.no)), 16) FROM t){files} AS \
+         seen, ARRAY[(SELECT string_agg(concat(t.no, ':', t.oid), ',' ORDER BY t.no) FROM t){files}] AS \
          objects, (SELECT coalesce(abs(sum(m.hash)), 0) FROM m) AS metadata, \
          (SELECT coalesce(json_agg(o), '[]') FROM (SELECT t.no, t.oid IS NOT NULL AS found, \
          coalesce(t.touched, false) AS is_touched, t.renamed AS is_renamed, t.made AS is_made, \
@@ -217,15 +217,15 @@ fn missing_values() -> String {
     )
 }
 
-/// If the server does not publish TRUNCATE, returns SQL that appends a hash of the tables' files to
-/// that of their OIDs, and a condition that holds if table `t` may account for a change of that hash.
+/// If the server does not publish TRUNCATE, returns SQL that appends the list of the tables' files to
+/// that of their OIDs, and a condition that holds if table `t` may account for a change of their hash.
 /// One hash for all tables keeps positions short.
 fn file_tracking_sql(version: ServerVersion) -> (&'static str, &'static str) {
     if version.has(Feature::PublishedTruncate) {
         return ("", "false");
     }
-    let hash = " || (SELECT left(md5(concat(array_agg(relfilenode ORDER BY oid))), 16) FROM h)";
-    (hash, "t.no IN (SELECT h.no FROM h WHERE h.has_new_file)")
+    let files = ", (SELECT concat(array_agg(relfilenode ORDER BY oid)) FROM h)";
+    (files, "t.no IN (SELECT h.no FROM h WHERE h.has_new_file)")
 }
 
 /// Returns a table's row in the CTE `v`. `known` is its planned version, and `snapshot` is the previous
@@ -371,9 +371,9 @@ fn changed_types_cte() -> String {
 
 /// Returns the CTE `l`: the leaf partitions of each partitioned table that is copied as one table.
 fn partitions_cte() -> String {
-    "l AS (SELECT h.no, left(md5(coalesce(string_agg(h.oid::text, ',' ORDER BY h.oid) FILTER (WHERE \
-     h.relkind = 'r' AND NOT h.came), '')), 16) AS before, left(md5(coalesce(string_agg(h.oid::text, ',' ORDER BY h.oid) FILTER \
-     (WHERE h.relkind = 'r'), '')), 16) AS now, json_agg(json_build_object('name', h.oid::regclass::text, \
+    "l AS (SELECT h.no, coalesce(string_agg(h.oid::text, ',' ORDER BY h.oid) FILTER (WHERE \
+     h.relkind = 'r' AND NOT h.came), '') AS before, coalesce(string_agg(h.oid::text, ',' ORDER BY h.oid) FILTER \
+     (WHERE h.relkind = 'r'), '') AS now, json_agg(json_build_object('name', h.oid::regclass::text, \
      'xid', h.xid::text, 'command', h.command)) FILTER (WHERE h.came AND h.relkind = 'r') AS came FROM h \
      JOIN t ON t.no = h.no AND t.whole GROUP BY h.no)"
         .to_owned()

@@ -19,6 +19,7 @@ use crate::cdc::position::{PolledCatalogState, XidSnapshot, is_later_snapshot, s
 use crate::cdc::prerequisites::is_logged;
 use crate::cdc::schema_history::TableVersion;
 use crate::cdc::schema_history::enum_labels::LabelChanges;
+use crate::connection::md5_hash::short_md5_hex;
 
 /// Number of rows among which one that predates a table rewrite is sought.
 const SAMPLED_ROWS: u32 = 1_000;
@@ -59,6 +60,22 @@ pub(super) struct PolledTable {
     before: Option<String>,
     now: Option<String>,
     came: Option<Vec<AttachedPartition>>,
+}
+
+impl PolledTable {
+    /// Replaces the lists of partitions that the query returns with their hashes.
+    pub(super) fn hash_partitions(&mut self) {
+        let of_version = self
+            .version
+            .as_mut()
+            .and_then(|version| version.partitions_hash.as_mut());
+        for list in [self.before.as_mut(), self.now.as_mut(), of_version]
+            .into_iter()
+            .flatten()
+        {
+            *list = short_md5_hex(list.as_bytes());
+        }
+    }
 }
 
 #[derive(Debug, Deserialize)]

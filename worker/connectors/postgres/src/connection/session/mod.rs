@@ -359,6 +359,10 @@ impl PgSession {
         self.in_transaction = leaves_transaction_open(sql, self.in_transaction);
     }
 
+    pub(crate) fn is_in_transaction(&self) -> bool {
+        self.in_transaction
+    }
+
     /// Returns whether the session can run another statement, which is false after a disconnect or
     /// an interrupted statement.
     pub(crate) fn is_alive(&self) -> bool {

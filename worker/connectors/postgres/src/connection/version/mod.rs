@@ -46,6 +46,8 @@ pub(crate) enum Feature {
     PgoutputMessages,
     /// CREATE OR REPLACE TRIGGER.
     ReplaceTrigger,
+    /// `md5` uses OpenSSL, and therefore fails in FIPS mode.
+    OpensslMd5,
     /// `client_connection_check_interval`.
     ClientConnectionCheck,
     /// In every minor release, a replication connection accepts several statements at once.
@@ -90,6 +92,7 @@ impl Feature {
             | Self::RecordHashes
             | Self::PgoutputMessages
             | Self::ReplaceTrigger
+            | Self::OpensslMd5
             | Self::ClientConnectionCheck => 140_000,
             Self::ReplicationScripts
             | Self::ParameterPrivileges
