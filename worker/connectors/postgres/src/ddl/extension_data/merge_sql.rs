@@ -3,10 +3,13 @@
 //! Only rows with one of the job's owner tags are updated or deleted. A statement runs only if it has
 //! rows to change, so equal tables need no write privilege.
 
-use connector_base::api::extension_data::{ALL_ROWS, Contents, MergeMode, RowPage, TableMerge};
+use connector_base::api::extension_data::{
+    ALL_ROWS, Contents, MergeMode, OwnerTags, RowPage, TableMerge,
+};
 
 use super::{WITH_TRIGGERS, WITHOUT_TRIGGERS, schedulers};
 use crate::catalog::extension_tables::ConfigTable;
+use crate::connection::md5_hash::short_md5_hex;
 use crate::connection::quote::{ident, quote_literal};
 
 /// A table and its staged rows.
@@ -15,6 +18,13 @@ pub(super) struct StagedTable {
     pub merge: TableMerge,
     /// The name of the temporary table.
     pub stage: String,
+    /// The owner keys of the existing rows that have one of the job's tags.
+    pub owned_keys: OwnerTags,
+}
+
+/// Returns the owner tag of a key that [`StagedTable::owner_keys_sql`] has selected.
+pub(super) fn owner_tag(key: &str) -> String {
+    short_md5_hex(&hex::decode(key).unwrap_or_default())
 }
 
 impl StagedTable {
@@ -57,14 +67,22 @@ impl StagedTable {
         )
     }
 
-    /// Returns the query for the owner tags of the staged rows.
-    pub(crate) fn tags_sql(&self) -> String {
-        format!("SELECT DISTINCT {} FROM {} t", self.tag(), self.stage)
+    /// Returns the query for the owner keys of the rows of `relation`, in hexadecimal.
+    pub(crate) fn owner_keys_sql(&self, relation: &str) -> String {
+        format!("SELECT DISTINCT {} FROM {relation} t", self.owner_key())
     }
 
-    fn tag(&self) -> String {
+    /// Returns whether the merge depends on `owned_keys`.
+    pub(super) fn needs_owned_keys(&self) -> bool {
+        !self.config.is_sequence
+            && self.merge.mode != MergeMode::InsertMissing
+            && !self.merge.owned.is_empty()
+            && !self.merge.owned.contains(ALL_ROWS)
+    }
+
+    fn owner_key(&self) -> String {
         let values = schedulers::owner_values(&self.config).unwrap_or_else(|| self.key("t"));
-        format!("left(md5(ROW({values})::text), 16)")
+        format!("encode(convert_to(ROW({values})::text, getdatabaseencoding()), 'hex')")
     }
 
     /// The key of a table without a primary key is the whole row.
@@ -93,15 +111,15 @@ impl StagedTable {
         if self.merge.owned.contains(ALL_ROWS) {
             return "true".to_owned();
         }
-        let tags = Vec::from_iter(self.merge.owned.iter().map(String::as_str)).join(",");
-        let mut tags = format!(
+        let keys = Vec::from_iter(self.owned_keys.iter().map(String::as_str)).join(",");
+        let mut keys = format!(
             "SELECT unnest(string_to_array({}, ','))",
-            quote_literal(&tags)
+            quote_literal(&keys)
         );
         if self.merge.overwrites {
-            tags = format!("{tags} UNION {}", self.tags_sql());
+            keys = format!("{keys} UNION {}", self.owner_keys_sql(&self.stage));
         }
-        format!("{} IN ({tags})", self.tag())
+        format!("{} IN ({keys})", self.owner_key())
     }
 
     /// PostGIS forbids updates of `topology.layer` with a trigger, which its own functions disable.

@@ -8,7 +8,7 @@ use connector_base::api::extension_data::{
 };
 use connector_base::{Result, Role};
 
-use super::merge_sql::StagedTable;
+use super::merge_sql::{StagedTable, owner_tag};
 use super::reader::counterpart;
 use crate::catalog::extension_tables::{self, ConfigTable};
 use crate::connection::quote::{ident, quote_literal};
@@ -91,18 +91,29 @@ impl ExtensionWriter for Writer {
         reader: &mut dyn ExtensionReader,
     ) -> Result<OwnerTags> {
         self.stages += 1;
-        let table = StagedTable {
+        let mut table = StagedTable {
             config: counterpart(&self.found, &merge.table)?.clone(),
             merge: merge.clone(),
             stage: format!("pg_temp.sterna_stage_{}", self.stages),
+            owned_keys: OwnerTags::new(),
         };
+        if table.needs_owned_keys() {
+            let sql = table.owner_keys_sql(&table.config.relation);
+            let Some(mut keys) = self.run(&sql).await? else {
+                return Ok(OwnerTags::new());
+            };
+            keys.retain(|key| merge.owned.contains(&owner_tag(key)));
+            table.owned_keys = keys;
+        }
         let mut sql = table.create_sql();
         while self.run(&sql).await?.is_some() {
             let page = reader.next_page().await?;
             if page.is_empty() {
-                let sql = format!("ANALYZE {}; {}", table.stage, table.tags_sql());
+                let stage = &table.stage;
+                let sql = format!("ANALYZE {stage}; {}", table.owner_keys_sql(stage));
                 self.staged.push(table);
-                return Ok(self.run(&sql).await?.unwrap_or_default());
+                let keys = self.run(&sql).await?.unwrap_or_default();
+                return Ok(keys.iter().map(|key| owner_tag(key)).collect());
             }
             sql = table.insert_sql(&page);
         }
