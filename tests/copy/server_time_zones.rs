@@ -1,6 +1,7 @@
 //! The user's expressions on servers whose time zone is not UTC.
 
 use test_support::processes::sterna_command::{TestDir, clone, short_wait};
+use test_support::servers::mariadb::MariadbServer;
 use test_support::servers::postgres::PgServer;
 
 /// The first sale is in February in UTC, and the last two are in the hour that Berlin repeats.
@@ -56,4 +57,34 @@ async fn postgres_evaluates_expressions_in_the_zone_of_the_database() {
         .await;
     let rows = "TABLE a UNION ALL TABLE b ORDER BY 1";
     assert_eq!(server.sql("from_sqlite", rows), server.sql("plain", rows));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn mariadb_expressions_that_depend_on_the_zone_need_acceptance() {
+    let server = MariadbServer::start(&["--default-time-zone=+09:00"]).await;
+    let (source, target) = (server.create("shop").await, server.create("copy").await);
+    let tables = [
+        ("indexed_day", "day date AS (date(at)) VIRTUAL, KEY (day)"),
+        ("stored_day", "day date AS (date(at)) STORED"),
+        ("checked_day", "CHECK (at >= '2026-03-01')"),
+        (
+            "harmless",
+            "till timestamp NULL, day date AS (date(at)) VIRTUAL, \
+             live int AS (if(at IS NULL, 1, NULL)) STORED, CHECK (till >= at)",
+        ),
+    ];
+    for (name, rest) in tables {
+        let create = format!("CREATE TABLE {name} (id int PRIMARY KEY, at timestamp NULL, {rest})");
+        server.exec("shop", &[&create]).await;
+    }
+    let refused = clone(&TestDir::new(), &source, &target).run().await;
+    assert_ne!(refused.code, 0, "{refused}");
+    for (name, _) in tables {
+        let is_named = refused.stderr.contains(&format!("changed-results:{name}"));
+        assert_eq!(is_named, name != "harmless", "{name}: {refused}");
+    }
+    clone(&TestDir::new(), &source, &target)
+        .args(&["--accept", "changed-results:*_day"])
+        .ok()
+        .await;
 }

@@ -14,6 +14,7 @@ mod server;
 mod source;
 mod target;
 pub(crate) mod target_triggers;
+mod time_zone;
 pub(crate) mod trigger_definer;
 
 use common::plan::Plan;

@@ -7,6 +7,7 @@ use connector_base::shared::preflight::check_result_builders::{format_name_list,
 use connector_base::{Probed, Result};
 
 use super::check_context::{MysqlCheckContext, column_text};
+use super::time_zone::check_time_zone;
 use crate::connection::quote::quote_ident;
 
 /// The oldest MariaDB version that Sterna is tested with, as (major, minor).
@@ -95,15 +96,6 @@ async fn check_sql_mode(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
     let found =
         format!("the global sql_mode is {mode}; Sterna's sessions set their own strict mode");
     Ok(ctx.passed("sql-mode", found))
-}
-
-async fn check_time_zone(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
-    let zone = ctx.variable("time_zone").await?;
-    let system = ctx.variable("system_time_zone").await?;
-    let found = format!(
-        "the global time_zone is {zone} (system time zone: {system}); Sterna's sessions use UTC"
-    );
-    Ok(ctx.passed("time-zone", found))
 }
 
 async fn check_connections(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
