@@ -53,10 +53,11 @@ impl PredicateSyntax for PostgresDialect {
         let hash = match hashed {
             HashedType::Integer => format!("hashint8extended({name}::int8, {SEED})"),
             HashedType::Uuid => format!("uuid_hash_extended({name}, {SEED})"),
-            // The function hashes the bytes as they are, which must be UTF-8 in any database.
+            // The bytes must be UTF-8, which is not valid text in every database. SQL can hash a
+            // `bytea` only in an array, whose hash is that of its one element plus 31.
             HashedType::Text => format!(
-                "hashtextextended(convert_from(convert_to({name}::text, 'UTF8'), \
-                 getdatabaseencoding()) COLLATE \"C\", {SEED})"
+                "CASE WHEN {name} IS NOT NULL THEN hash_array_extended(ARRAY[convert_to({name}::text, \
+                 'UTF8')], {SEED})::numeric - 31 END"
             ),
         };
         let range = 1_u128 << 64;
