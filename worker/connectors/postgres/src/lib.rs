@@ -130,7 +130,8 @@ impl Connector for Postgres {
     }
 
     async fn default_time_zone(&self) -> Result<Option<String>> {
-        Ok(Box::pin(self.host.default_time_zone()).await?)
+        let session = Box::pin(self.host.open(Role::Source, PgPurpose::Read)).await?;
+        Ok(Some(session.default_time_zone()))
     }
 
     async fn locale(&self, _: &JobSpec) -> Result<Option<DatabaseLocale>> {

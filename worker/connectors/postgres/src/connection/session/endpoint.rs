@@ -274,34 +274,6 @@ impl PgEndpoint {
         Ok(PgSession::new(conn, self.name.clone(), Role::Source))
     }
 
-    /// Implements `Connector::default_time_zone` for the chosen host.
-    pub(crate) async fn default_time_zone(&self) -> Result<Option<String>, PgError> {
-        let Some(host) = self.options.chosen() else {
-            return Ok(None);
-        };
-        let deadline = Duration::from_millis(limits::CONNECT_DEADLINE_MS);
-        let (name, started) = (host.name(), Instant::now());
-        let zone = loop {
-            own_statement_counts::record_statement(&self.name);
-            let failed = match timeout(deadline, Box::pin(host.read_time_zone())).await {
-                Err(_) => return Err(PgError::timed_out(&name, "the connection attempt")),
-                Ok(Err(error)) => error.classify(&name, Role::Source),
-                Ok(Ok(zone)) => break zone,
-            };
-            self.pool.close_idle();
-            let is_full = failed.sqlstate == TOO_MANY_CONNECTIONS;
-            if !(is_full && self.pool.wait_for_free_slot(&failed.error, started).await) {
-                return Err(failed);
-            }
-        };
-        Ok(zone.map(|zone| match zone.as_str() {
-            "Etc/UTC" | "GMT" | "UCT" | "Universal" | "Zulu" => "UTC".to_owned(),
-            // PostgreSQL counts a bare offset west of UTC, so it must not pass for an ISO offset.
-            _ if zone.starts_with(['+', '-']) => format!("UTC{zone}"),
-            _ => zone.clone(),
-        }))
-    }
-
     async fn connect_session(&self, role: Role, purpose: PgPurpose) -> Result<PgSession, PgError> {
         if let [only] = self.options.all() {
             let session = self.connect_host(only, role).await?;

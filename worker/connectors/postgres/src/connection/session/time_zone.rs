@@ -17,11 +17,21 @@ const SET_UTC: &str = "SET TimeZone = 'UTC'";
 const SET_DATABASE_ZONE: &str = "SET TimeZone = DEFAULT";
 
 impl PgSession {
+    /// Returns the time zone of an ordinary session. Implements `Connector::default_time_zone`.
+    pub(crate) fn default_time_zone(&self) -> String {
+        let zone = &self.server.time_zone;
+        match zone.trim_start_matches("Etc/") {
+            "UTC" | "GMT" | "UCT" | "Universal" | "Zulu" => "UTC".to_owned(),
+            // PostgreSQL counts a bare offset west of UTC, so it must not pass for an ISO offset.
+            _ if zone.starts_with(['+', '-']) => format!("UTC{zone}"),
+            _ => zone.clone(),
+        }
+    }
+
     /// Gives statements the time zone of an ordinary session. No transaction may be open, because its
     /// rollback would undo the setting.
     pub(crate) async fn use_database_zone(&mut self) -> Result<(), PgError> {
-        let zone = self.server.time_zone.trim_start_matches("Etc/");
-        if !["UTC", "GMT"].contains(&zone) {
+        if self.default_time_zone() != "UTC" {
             Box::pin(self.run(SET_DATABASE_ZONE)).await?;
             self.is_in_local_zone = true;
         }

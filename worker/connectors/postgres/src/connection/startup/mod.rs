@@ -56,8 +56,6 @@ pub(crate) struct PostgresConnectOptions {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Protocol {
     Sql,
-    /// SQL in the server's default time zone instead of UTC.
-    SqlInServerZone,
     /// Logical replication.
     Replication,
     /// Needs a `replication` line in `pg_hba.conf`.
@@ -194,23 +192,6 @@ impl PostgresConnectOptions {
         })
     }
 
-    /// Returns the `TimeZone` of an ordinary session, which no query can tell once the startup message
-    /// has set another one.
-    pub(crate) async fn read_time_zone(&self) -> Result<Option<String>, ConnectError> {
-        let mut connection = self.connect(Protocol::SqlInServerZone).await?;
-        let mut terminate = BytesMut::new();
-        frontend::terminate(&mut terminate);
-        connection.wire.send(&terminate).await?;
-        let mut parameters = connection
-            .greeting
-            .iter()
-            .filter(|message| message[0] == b'S');
-        let zone =
-            parameters.find_map(|message| message[HEADER_BYTES..].strip_prefix(b"TimeZone\0"));
-        let zone = zone.and_then(|zone| zone.strip_suffix(b"\0"));
-        Ok(zone.map(|zone| String::from_utf8_lossy(zone).into_owned()))
-    }
-
     async fn open_socket(&self, encryption: SecurityPolicy) -> io::Result<BufferedSocket> {
         let destination = self.destination();
         if destination.starts_with('/') {
@@ -249,14 +230,8 @@ impl PostgresConnectOptions {
             ("client_encoding", "UTF8"),
             ("DateStyle", "ISO, MDY"),
         ];
-        if protocol != Protocol::SqlInServerZone {
-            parameters.push(("TimeZone", "UTC"));
-        }
         let mut options = self.options.clone();
-        if matches!(
-            protocol,
-            Protocol::Replication | Protocol::PhysicalReplication
-        ) {
+        if protocol != Protocol::Sql {
             let is_logical = protocol == Protocol::Replication;
             parameters.push(("replication", if is_logical { "database" } else { "true" }));
             // A timeout configured for the role or database would end an idle replication stream.
