@@ -131,6 +131,26 @@ async fn a_burst_between_engines() {
     check_burst([Kind::Mariadb, Kind::Postgres]).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_constraints_of_unsigned_and_set_columns_follow_their_types() {
+    let schema = "CREATE TABLE t (id int PRIMARY KEY, a int unsigned, b int unsigned, c int unsigned CHECK (c > 0), tags set('x'))
+        INSERT INTO t VALUES (1, 1, 1, 1, 'x')";
+    let deployment = Deployment::start([Kind::Mariadb, Kind::Postgres], [schema, ""], &[]).await;
+    let script = "ALTER TABLE t RENAME COLUMN a TO renamed
+        ALTER TABLE t MODIFY b bigint, MODIFY tags set('x', 'y')
+        ALTER TABLE t DROP c
+        ALTER TABLE t ADD added int unsigned
+        INSERT INTO t VALUES (2, 2, -2, 'x,y', 2)";
+    run(&deployment.source, script).await;
+    deployment.job().args(&["--complete"]).ok().await;
+    deployment.assert_same().await;
+    for change in ["renamed = -1", "added = -1", "tags = 'z'"] {
+        let update = format!("UPDATE t SET {change} RETURNING true");
+        let result = deployment.target.query_bool(&update).await;
+        assert!(result.is_err(), "{change}");
+    }
+}
+
 /// Of the two values of `size`, either may have had the other's label in between.
 #[tokio::test(flavor = "multi_thread")]
 async fn types_and_enum_values_are_renamed() {

@@ -40,7 +40,13 @@ async fn there_and_back(a: Kind, b: Kind) {
         assertions::assert_verifies_equal(&lab, &start, &middle, &[]).await;
     }
     row_diff::assert_same(&start, &middle, &[]).await;
-    lab.copy(&middle, &end, &[]).await;
+    // MySQL allows no CHECK on the keys that were unsigned, because the server sets their values.
+    let lost: &[&str] = match b {
+        Postgres if a.is_mysql() => &["--accept=omitted-integrity:*_id_check on *"],
+        Sqlite if a.is_mysql() => &["--accept=omitted-integrity:on *"],
+        _ => &[],
+    };
+    lab.copy(&middle, &end, lost).await;
     for at in [&start, &middle, &end] {
         let title = format!("{a:?}, {b:?} and back, in {}", at.name);
         assert_steps(sakila_fixture::QUERIES, at, &title).await;

@@ -131,6 +131,31 @@ async fn an_enum_defaults_to_its_first_value() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn unsigned_enum_and_set_columns_reject_other_values() {
+    let schema = [
+        "CREATE TABLE t (id int unsigned AUTO_INCREMENT PRIMARY KEY, big bigint unsigned, \
+         price decimal(6,2) unsigned, ratio double unsigned, state enum('done', 'it''s'), \
+         tags set('a', 'ab', 'it''s', 'é')) CHARSET utf8mb4",
+        "INSERT INTO t VALUES (1, 0, 0, 0, 'it''s', 'a,ab,it''s,é')",
+    ];
+    let inserts = [
+        ("(big, price, ratio) VALUES (0, 0, 0)", true),
+        ("(id) VALUES (-1)", false),
+        ("(big) VALUES (-1)", false),
+        ("(price) VALUES (-0.5)", false),
+        ("(ratio) VALUES (-0.5)", false),
+        ("(state) VALUES ('it''s')", true),
+        ("(state) VALUES ('other')", false),
+        ("(tags) VALUES ('')", true),
+        ("(tags) VALUES ('it''s,a')", true),
+        ("(tags) VALUES ('b')", false),
+        ("(tags) VALUES ('a,abc')", false),
+    ];
+    let targets = [Kind::Postgres, Kind::Sqlite];
+    assert_enforced(Kind::Mariadb, &targets, &schema, &inserts).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn unique_expression_indexes() {
     let schema = [
         "CREATE TABLE t (id int PRIMARY KEY, email varchar(50), parent int, n int)",

@@ -214,7 +214,7 @@ impl Dialect for SqliteDialect {
 
     fn remark(&self, source: &Column, _: &Column) -> Option<&'static str> {
         let is_list = matches!(source.canonical, CanonicalType::Enum { .. });
-        is_list.then_some("stored as text; the enum values are not enforced")
+        is_list.then_some("the enum values become a CHECK constraint")
     }
 
     /// Any column can hold any storage class, except the rowid and the typed columns of a STRICT

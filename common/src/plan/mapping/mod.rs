@@ -37,6 +37,7 @@ pub use crate::engine::flavors_differ;
 
 use crate::engine::mapping::column_defaults::map_default;
 use crate::engine::mapping::indexes_and_keys::ReferencingTables;
+use crate::engine::mapping::type_checks::add_type_checks;
 use crate::engine::{MappingContext, MappingDiagnostics, type_name_parser};
 use crate::schema::table_index::TableIndex;
 use crate::schema::{
@@ -422,6 +423,9 @@ fn map_across_engines(
     finish_tables(sources, &mut mapped, context, spec, mapping);
     checks_and_partial_indexes::map_check_constraints(sources, &mut mapped, context, spec, mapping);
     case_insensitive::add_length_checks(&mut mapped, context.to);
+    for (source, table) in sources.iter().zip(&mut mapped) {
+        add_type_checks(source, table, context);
+    }
     comments::map_comments(&mut mapped, context.to, mapping);
     mapped
 }

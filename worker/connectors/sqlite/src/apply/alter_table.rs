@@ -4,7 +4,8 @@
 use std::collections::BTreeSet;
 
 use common::schema::difference::{Backfill, TableChange};
-use common::schema::{Column, ColumnDefault};
+use common::schema::{CheckConstraint, Column, ColumnDefault, Engine};
+use common::sql::condition::references_column;
 use connector_base::Result;
 use connector_base::api::table_alteration::{SchemaAlteration, TableAlteration};
 use connector_base::shared::pending_changes::{
@@ -111,7 +112,7 @@ async fn table_statements(
     for column in &table.after.target.columns {
         if pending.added.contains(&column.name.as_str()) && !column.is_implicit {
             require_default_backfill(table, column)?;
-            actions.push(format!("ADD COLUMN {}", column_clause(column, false)));
+            actions.push(add_column_action(table, column));
         }
     }
     statements.extend(
@@ -122,6 +123,24 @@ async fn table_statements(
     Ok(statements)
 }
 
+fn add_column_action(table: &TableAlteration, column: &Column) -> String {
+    let checks = table.after.target.checks.iter();
+    let checks = checks.filter(|check| added_column_of(table, check) == Some(column));
+    let mut clauses = vec![column_clause(column, false)];
+    clauses.extend(checks.map(|check| check.clause(quote)));
+    format!("ADD COLUMN {}", clauses.join(" "))
+}
+
+/// Returns the new column with which SQLite can add a constraint: the only one that it reads.
+fn added_column_of<'a>(table: &'a TableAlteration, check: &CheckConstraint) -> Option<&'a Column> {
+    let columns = table.after.target.columns.iter();
+    let mut read =
+        columns.filter(|column| references_column(&check.expression, Engine::Sqlite, &column.name));
+    let column = read.next()?;
+    let is_added = table.old_column(&column.name).is_none();
+    (is_added && read.next().is_none()).then_some(column)
+}
+
 fn is_supported(table: &TableAlteration, change: &TableChange) -> bool {
     let after = &table.after.target;
     match change {
@@ -130,6 +149,9 @@ fn is_supported(table: &TableAlteration, change: &TableChange) -> bool {
             columns.is_some_and(|(old, new)| {
                 (&old.native_type, &old.collation) == (&new.native_type, &new.collation)
             })
+        }
+        TableChange::AddCheck(check) => {
+            !table.after.keeps_definition() && added_column_of(table, check).is_some()
         }
         TableChange::ColumnOrder => !table.after.keeps_definition(),
         TableChange::RenameTable

@@ -47,15 +47,15 @@ pub(crate) fn target_state(
     }
 }
 
-/// Returns whether a CHECK constraint that stands for a source enum lists only its old values.
+/// Returns whether a CHECK constraint that stands for a source enum or set lists only its old values.
 fn rejects_new_labels(engine: Engine, table: &ChangedTable<'_>, actual: &TableSchema) -> bool {
     let after = &table.change.after;
     after.source.columns.iter().any(|column| {
         let old = old_name(&table.traced.origins, &column.name)
             .and_then(|it| table.before.source.column(it));
         let (
-            Some(CanonicalType::Enum { values: old }),
-            CanonicalType::Enum { values: new },
+            Some(CanonicalType::Enum { values: old } | CanonicalType::Set { values: old }),
+            CanonicalType::Enum { values: new } | CanonicalType::Set { values: new },
             Some(target),
         ) = (
             old.map(|it| &it.canonical),
@@ -67,9 +67,9 @@ fn rejects_new_labels(engine: Engine, table: &ChangedTable<'_>, actual: &TableSc
         };
         actual.checks.iter().any(|check| {
             let is_listed = |label: &String| {
-                check
-                    .expression
-                    .contains(&format!("'{}'", label.replace('\'', "''")))
+                let mut strings = engine.syntax().strings(&check.expression);
+                // The constraint of a set encloses each member in commas.
+                strings.any(|it| it.value() == *label || it.value() == format!(",{label},"))
             };
             references_column(&check.expression, engine, &target.name)
                 && old.iter().all(is_listed)

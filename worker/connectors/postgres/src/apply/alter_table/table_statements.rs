@@ -129,8 +129,16 @@ fn alter_checks(script: &mut Script, table: &AlteredTable<'_>) -> Result<()> {
     let before = &table.change.before.target;
     let (dropped, added) = changed_checks(table);
     let mut existing = table.existing.checks.clone();
+    let comparisons =
+        |check: &CheckConstraint| String::from_iter(check.expression.matches(['<', '=', '>']));
     for check in &dropped {
-        let name = match matching_checks(Engine::Postgres, before, check, &existing)[..] {
+        let mut similar = matching_checks(Engine::Postgres, before, check, &existing);
+        // An unsigned column may have `n > 0` beside the `n >= 0` that stands for its type.
+        let is_alike = |found: &&CheckConstraint| comparisons(found) == comparisons(check);
+        if similar.iter().any(is_alike) {
+            similar.retain(is_alike);
+        }
+        let name = match similar[..] {
             [] => continue,
             [found] => found.name.clone(),
             _ => {
