@@ -51,7 +51,11 @@ async fn enum_values_defaults_and_expressions_keep_their_characters() {
         source.exec(&VOTES).await;
         for to in KINDS {
             let target = lab.database(to, "garbled_copy").await;
-            lab.copy(&source, &target, &[]).await;
+            let order = [
+                "--accept=changed-results:votes.vote",
+                "--accept=changed-results:votes.wide",
+            ];
+            lab.copy(&source, &target, &order).await;
             assert_characters_intact(&target).await;
         }
     }

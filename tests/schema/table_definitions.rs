@@ -384,3 +384,33 @@ async fn selecting_a_parent_selects_its_child_tables() {
         .await;
     assert_all_true(&target, &["SELECT coalesce(sum(id), 0) = 3 FROM place"]).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_enum_keeps_its_order_or_needs_acceptance() {
+    let kinds = [Kind::Postgres, Kind::Mariadb];
+    let lab = TestEnv::new(&kinds).await.expect("available");
+    let first = lab.database(Kind::Postgres, "src").await;
+    let schema = [
+        "CREATE TYPE level AS ENUM ('low', 'high')",
+        "CREATE TABLE ticket (id int PRIMARY KEY, priority level)",
+    ];
+    first.exec(&schema).await;
+    let rows = "INSERT INTO ticket VALUES (1, 'low'), (2, 'high')";
+    first.exec(&[rows]).await;
+    let is_ordered = "SELECT id = 1 FROM ticket ORDER BY priority LIMIT 1";
+    let source = lab.database(Kind::Mariadb, "src").await;
+    lab.copy(&first, &source, &[]).await;
+    assert_all_true(&source, &[is_ordered]).await;
+    let accept = "changed-results:ticket.priority";
+    for kind in [Kind::Postgres, Kind::Sqlite] {
+        let target = lab.database(kind, "tgt").await;
+        let refused = lab.clone(&source, &target, &[]).run().await;
+        assert!(refused.stderr.contains(accept), "{refused}");
+        lab.copy(&source, &target, &["--accept", accept]).await;
+    }
+    let existing = lab.database(Kind::Postgres, "existing").await;
+    existing.exec(&schema).await;
+    lab.copy(&source, &existing, &["--target-mode", "truncate"])
+        .await;
+    assert_all_true(&existing, &[is_ordered]).await;
+}

@@ -105,7 +105,11 @@ async fn round_trip(from: Kind, to: Kind, before: &[&str], columns: &[&[TypeColu
     source.exec(before).await;
     create_wide_table(&source, &columns).await;
     let target = lab.database(to, "copy").await;
-    lab.copy(&source, &target, &[]).await;
+    let enum_order = [
+        "--accept=changed-results:wide.c* ENUM*",
+        "--accept=changed-results:wide.c* mood",
+    ];
+    lab.copy(&source, &target, &enum_order).await;
     assertions::assert_verifies_equal(&lab, &source, &target, &[]).await;
     row_diff::assert_same(&source, &target, &[]).await;
     let (archive, restored) = (
@@ -113,7 +117,7 @@ async fn round_trip(from: Kind, to: Kind, before: &[&str], columns: &[&[TypeColu
         lab.database(to, "restored").await,
     );
     lab.clone(&source, &archive, &[]).ok().await;
-    lab.copy(&archive, &restored, &[]).await;
+    lab.copy(&archive, &restored, &enum_order).await;
     row_diff::assert_same(&source, &restored, &[]).await;
     let back = lab.database(from, "back").await;
     lab.copy(&target, &back, &[]).await;

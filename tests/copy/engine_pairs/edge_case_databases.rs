@@ -177,6 +177,19 @@ impl EdgeCaseSource {
             // One value is UTF-8 in a latin1 column, and is compared as the server decodes it.
             args.extend(["--accept", "changed-results:t_cs"]);
         }
+        // These enums become text, in which their labels have another order.
+        let reordered: &[&str] = match (self.source.kind, self.target_kind) {
+            (Mariadb | Mysql9, Sqlite) => &[
+                "--accept=changed-results:t_enumset.e*",
+                "--accept=changed-results:pk_enum.e",
+            ],
+            (Postgres, Sqlite) => &[
+                "--accept=changed-results:t_enum.?",
+                "--accept=changed-results:pk_enum.k",
+            ],
+            _ => &[],
+        };
+        args.extend_from_slice(reordered);
         args.extend(torture::accepted_omissions(self.source.kind));
         args
     }

@@ -34,7 +34,13 @@ async fn there_and_back(a: Kind, b: Kind) {
             "{table} isn't there"
         );
     }
-    lab.copy(&start, &middle, &[]).await;
+    let order: &[&str] = match (a, b) {
+        (Mariadb | Mysql9, Postgres | Sqlite) | (Postgres, Sqlite) => {
+            &["--accept=changed-results:film.rating"]
+        }
+        _ => &[],
+    };
+    lab.copy(&start, &middle, order).await;
     // For the other target engines, the edge-case tests run `sterna verify` on more varied data.
     if b == Mysql9 {
         assertions::assert_verifies_equal(&lab, &start, &middle, &[]).await;

@@ -119,7 +119,7 @@ async fn division_by_zero_violates_a_check() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_enum_defaults_to_its_first_value() {
-    let schema = ["CREATE TABLE t (id int PRIMARY KEY, state enum('new', 'done') NOT NULL UNIQUE)"];
+    let schema = ["CREATE TABLE t (id int PRIMARY KEY, state enum('new', 'paid') NOT NULL UNIQUE)"];
     let inserts = [("(id) VALUES (1)", true), ("VALUES (2, 'new')", false)];
     assert_enforced(
         Kind::Mariadb,
@@ -306,7 +306,12 @@ async fn assert_random_checks_agree(from: Kind, to: Kind) {
         .copy(
             &source,
             &target,
-            &["-o", "json", "--accept=omitted-integrity:*"],
+            &[
+                "-o",
+                "json",
+                "--accept=omitted-integrity:*",
+                "--accept=changed-results:*.mood",
+            ],
         )
         .await
         .stdout;

@@ -121,7 +121,7 @@ pub(super) fn map_planned_tables(
         let context = MappingContext { onto, ..context };
         case_insensitive::note_differences(from, to, origin.rule, &context, &mut mapping);
         if !onto && context.from != context.to {
-            weakened_columns::report_shortened((from, to), &origin, spec, &mut mapping);
+            weakened_columns::report((from, to), &origin, context.to, spec, &mut mapping);
         }
         let pair = column_fidelity::TablePair {
             context,

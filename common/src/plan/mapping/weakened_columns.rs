@@ -5,8 +5,21 @@ use std::collections::BTreeMap;
 
 use super::casts::{TableOrigin, find_cast};
 use crate::engine::MappingDiagnostics;
+use crate::engine::type_name_parser::parse_canonical_type;
 use crate::schema::{CanonicalType, Column, Engine, Omission, TableSchema};
 use crate::spec::job::JobSpec;
+
+/// Reports the weakened columns of a source table and its target table on `engine`.
+pub(super) fn report(
+    tables: (&TableSchema, &TableSchema),
+    origin: &TableOrigin<'_>,
+    engine: Engine,
+    spec: &JobSpec,
+    mapping: &mut MappingDiagnostics,
+) {
+    report_shortened(tables, origin, spec, mapping);
+    report_enum_order(tables, origin, engine, spec, mapping);
+}
 
 fn declared_length(column: &Column) -> Option<u32> {
     match column.canonical {
@@ -18,7 +31,7 @@ fn declared_length(column: &Column) -> Option<u32> {
 }
 
 /// Reports the columns that get a shorter length than they declare, unless a cast asks for it.
-pub(super) fn report_shortened(
+fn report_shortened(
     (source, target): (&TableSchema, &TableSchema),
     origin: &TableOrigin<'_>,
     spec: &JobSpec,
@@ -37,6 +50,52 @@ pub(super) fn report_shortened(
             mapping.omit(omission);
         }
     }
+}
+
+/// Reports the enums that become text on `engine` and sort differently, unless a cast asks for it.
+fn report_enum_order(
+    (source, target): (&TableSchema, &TableSchema),
+    origin: &TableOrigin<'_>,
+    engine: Engine,
+    spec: &JobSpec,
+    mapping: &mut MappingDiagnostics,
+) {
+    for (from, to) in source.columns.iter().zip(&target.columns) {
+        let (CanonicalType::Enum { values }, Some(CanonicalType::Text { .. })) = (
+            &from.canonical,
+            parse_canonical_type(engine, &to.native_type),
+        ) else {
+            continue;
+        };
+        let collation = engine.sql_dialect().collation(target, to);
+        let is_sorted = values.is_sorted_by(|left, right| {
+            left < right && (collation.sorts_by_code_point || precedes_in_any_locale(left, right))
+        });
+        // A column whose mapping has lost the labels does not enforce them either.
+        if (is_sorted && to.canonical == from.canonical) || find_cast(spec, origin, from).is_some()
+        {
+            continue;
+        }
+        let (table, declared) = (source.full_name(), &from.native_type);
+        let note = format!(
+            "{table}.{} becomes {}, so ORDER BY and comparisons use the text of its labels instead \
+             of their order in {declared}",
+            from.name, to.native_type
+        );
+        let omission = Omission::column_clause("enum order of", &table, &from.name, declared, note);
+        mapping.omit(omission);
+    }
+}
+
+/// Returns whether a linguistic collation also puts `left` first. Such collations disagree with code
+/// points about letter case, punctuation and accents.
+fn precedes_in_any_locale(left: &str, right: &str) -> bool {
+    let mut pairs = left.chars().zip(right.chars());
+    let difference = pairs.find(|(left, right)| left != right);
+    difference.is_none_or(|(left, right)| {
+        let [left, right] = [left, right].map(|character| character.to_ascii_lowercase());
+        left.is_ascii_alphanumeric() && right.is_ascii_alphanumeric() && left < right
+    })
 }
 
 /// Reports each sequence of engine `from` that several counters replace. The pairs are source and

@@ -132,6 +132,7 @@ impl Consequence {
             "parent of"
             | "MERGE engine of"
             | "per-group counter of"
+            | "enum order of"
             | "length of"
             | "shared sequence" => Consequence::Results,
             "index" | "statistics" | "partitioning" | "tablespace" => Consequence::Performance,

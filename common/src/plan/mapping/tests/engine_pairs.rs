@@ -372,3 +372,26 @@ fn unsigned_rowid_key_is_guarded() {
     assert_eq!(verdicts[0].verdict, Fidelity::Guarded);
     assert_eq!(verdicts[1].verdict, Fidelity::Widened);
 }
+
+#[test]
+fn a_lost_enum_order_is_an_omission() {
+    use Engine::{Mysql, Postgres, Sqlite};
+    for (from, to, labels, is_lost) in [
+        (Mysql, Postgres, ["low", "high"], true),
+        (Mysql, Postgres, ["draft", "published"], false),
+        (Mysql, Postgres, ["in", "in_use"], false),
+        (Mysql, Postgres, ["Z", "a"], true),
+        (Mysql, Sqlite, ["Z", "a"], false),
+        (Postgres, Sqlite, ["low", "high"], true),
+        (Postgres, Mysql, ["low", "high"], false),
+        (Postgres, Mysql, ["a ", "b"], true),
+    ] {
+        let values = labels.map(str::to_owned).to_vec();
+        let state = column("state", "labels", CanonicalType::Enum { values });
+        let source = table("t", vec![state], &[]);
+        let mapped = super::map_with(&[&source], from, to, |_| {}).expect("mappable");
+        let mut omissions = mapped.omissions.iter();
+        let is_reported = omissions.any(|omission| omission.kind == "enum order of");
+        assert_eq!(is_reported, is_lost, "{to:?}: {labels:?}");
+    }
+}
