@@ -83,6 +83,11 @@ pub trait Dialect: Sync {
         let _ = (table, mapping);
     }
 
+    /// Gives each column the NOT NULL, default and CHECK constraints of its type among `domains`.
+    fn inline_domains(&self, table: &mut TableSchema, domains: &[SchemaObject]) {
+        let _ = (table, domains);
+    }
+
     /// Rewrites the options of a `jdbc:` URL whose meaning depends on the driver that `scheme` selects.
     fn jdbc_query(&self, scheme: &str, query: &str) -> String {
         let _ = scheme;

@@ -405,7 +405,7 @@ pub fn build_plan_among(
     let snapshot = reads_snapshot(spec, catalog.log.as_ref());
     let follow = resolve_follow_mode(spec, catalog.log.take(), &mut notes)?;
     let spec = &with_derived_rules(spec, &catalog, others)?;
-    let (shaping, mapped) = transform_and_map(&mut catalog, spec, others, &mut notes.items)?;
+    let (shaping, mapped) = map_with_domains(&mut catalog, spec, others, &mut notes.items)?;
     notes.extend(shaping.notes.into_iter().chain(mapped.notes));
     let strategy = PlanStrategy::for_catalog(&catalog, slots);
     let objects = objects_to_migrate(&mut catalog, spec, &mut notes);
@@ -508,6 +508,30 @@ fn prepare_canonical_reads(catalog: &mut Catalog, spec: &JobSpec) {
     for table in &mut catalog.tables {
         mapping::prepare_canonical_read(&mut table.schema, spec, from, to);
     }
+}
+
+/// Like [`transform_and_map`], but another engine's columns get the constraints of their domains. The
+/// plan's source tables stay as inspected, so that they can be compared with later inspections.
+fn map_with_domains(
+    catalog: &mut Catalog,
+    spec: &JobSpec,
+    others: &[TablePlan],
+    omitted: &mut Vec<Item>,
+) -> Result<(table_schema::TransformedTables, MappedTables), Failure> {
+    let from = catalog.source.engine;
+    let is_domain = |object: &SchemaObject| object.kind == "domain";
+    if from == catalog.target.engine || !catalog.objects.iter().any(is_domain) {
+        return transform_and_map(catalog, spec, others, omitted);
+    }
+    let mut inlined = catalog.clone();
+    inlined.objects.retain(is_domain);
+    for table in &mut inlined.tables {
+        from.dialect()
+            .inline_domains(&mut table.schema, &inlined.objects);
+    }
+    let (mut shaping, mapped) = transform_and_map(&mut inlined, spec, others, omitted)?;
+    shaping.tables = apply_rules(catalog, spec, others, &mut Vec::new())?.tables;
+    Ok((shaping, mapped))
 }
 
 /// Applies the job's rules to the tables and maps the results to target definitions.

@@ -91,6 +91,8 @@ fn lost_constraints(from: Kind, to: Kind) -> Vec<&'static str> {
             "--accept=omitted-integrity:fk_notvalid_id_check on fk_notvalid",
             "--accept=omitted-integrity:multi_unique_u1_key on multi_unique",
             "--accept=omitted-integrity:pk_range_k_excl on pk_range",
+            "--accept=omitted-integrity:t_comp_ad_arrdom_check on t_comp",
+            "--accept=omitted-integrity:t_comp_em_email_check on t_comp",
             "--accept=omitted-integrity:uniq_defer_pos_key on uniq_defer",
             "--accept=omitted-integrity:uniq_nnd_a_key on uniq_nnd",
         ]);

@@ -156,6 +156,29 @@ async fn unsigned_enum_and_set_columns_reject_other_values() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn columns_get_the_constraints_and_defaults_of_their_domains() {
+    let schema = [
+        "CREATE DOMAIN positive AS int NOT NULL DEFAULT 5 CHECK (VALUE > 0)",
+        "CREATE DOMAIN digit AS positive CHECK (VALUE < 10)",
+        "CREATE DOMAIN code AS varchar(9) NOT NULL DEFAULT 'VALUE' CHECK (VALUE IN ('VALUE', 'b'))",
+        "CREATE TABLE t (id int PRIMARY KEY, n digit, own positive DEFAULT 7, c code, \
+         CHECK (n <> own))",
+    ];
+    let inserts = [
+        ("(id) VALUES (1)", true),
+        ("VALUES (2, 9, 10, 'b')", true),
+        ("(id, n) VALUES (3, NULL)", false),
+        ("(id, n) VALUES (3, 0)", false),
+        ("(id, n) VALUES (3, 10)", false),
+        ("(id, n) VALUES (3, 7)", false),
+        ("(id, own) VALUES (3, 5)", false),
+        ("(id, c) VALUES (3, 'c')", false),
+    ];
+    let targets = [Kind::Mariadb, Kind::Sqlite];
+    assert_enforced(Kind::Postgres, &targets, &schema, &inserts).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn unique_expression_indexes() {
     let schema = [
         "CREATE TABLE t (id int PRIMARY KEY, email varchar(50), parent int, n int)",

@@ -2,6 +2,7 @@
 
 mod alter_routines_and_sequences;
 mod ddl_tokens;
+mod domains;
 pub(super) mod internal_options;
 mod normalize_expressions;
 mod object_syntax;
@@ -216,6 +217,10 @@ impl Dialect for PostgresDialect {
         mapping: &mut MappingDiagnostics,
     ) {
         target_table_mapping::finish_tables(sources, tables, context, mapping);
+    }
+
+    fn inline_domains(&self, table: &mut TableSchema, domains: &[SchemaObject]) {
+        domains::inline_domains(table, domains);
     }
 
     fn values(&self) -> &dyn super::value_storage::ValueStorage {

@@ -298,15 +298,14 @@ impl<'a> Planner<'a> {
             key: KeySample::default(),
         });
         let has_objects = !plan.strategy.ports_objects && plan.source.engine == plan.target.engine;
+        // On another engine, the columns carry the constraints of their domains.
+        let objects = self.trace.objects.iter();
+        let objects = objects.filter(|object| has_objects || object.kind == "domain");
         let catalog = Catalog {
             source: plan.source.clone(),
             target: plan.target.clone(),
             tables: inspected.collect(),
-            objects: if has_objects {
-                self.trace.objects.clone()
-            } else {
-                Vec::new()
-            },
+            objects: objects.cloned().collect(),
             mark: None,
             log: Some(CdcAvailability::Usable),
             there: existing.map(|table| {
