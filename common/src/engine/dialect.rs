@@ -39,6 +39,17 @@ pub trait Dialect: Sync {
         column: &Column,
     ) -> Option<(CanonicalType, String)>;
 
+    /// Like [`Dialect::column`], for a job that Sterna 0.2 planned. Such a job maps its tables again
+    /// after a schema change, and must find the types that it created.
+    fn earlier_column(
+        &self,
+        table: &TableSchema,
+        referring: &[&TableSchema],
+        column: &Column,
+    ) -> Option<(CanonicalType, String)> {
+        self.column(table, referring, column)
+    }
+
     /// Adapts the keys, defaults and names of tables after [`Dialect::column`] has mapped their
     /// columns.
     fn finish(

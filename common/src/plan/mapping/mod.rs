@@ -494,7 +494,13 @@ fn map_columns(
             // Use the range that the source can actually store, which may exceed the declared type.
             column.canonical = context.from.dialect().held(&column.canonical);
         }
-        match context.to.dialect().column(source, referring, column) {
+        let dialect = context.to.dialect();
+        let mapped = if spec.keeps_earlier_types() {
+            dialect.earlier_column(source, referring, column)
+        } else {
+            dialect.column(source, referring, column)
+        };
+        match mapped {
             Some((canonical, native)) => {
                 column.collation = case_insensitive::reverse_collation(column, context, spec);
                 column.canonical = canonical;

@@ -706,6 +706,11 @@ impl JobSpec {
             ..self.clone()
         }
     }
+
+    /// Returns whether columns get the types that Sterna 0.2 chose, because it planned the job.
+    pub(crate) fn keeps_earlier_types(&self) -> bool {
+        self.hides_as_stated
+    }
 }
 
 /// Returns a pattern that matches only this table name.
