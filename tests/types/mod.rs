@@ -8,6 +8,7 @@ mod mariadb;
 mod mysql9;
 mod postgres;
 mod sqlite;
+mod sqlite_numbers;
 
 use test_support::data::sql_literal;
 use test_support::oracle::row_diff::{self, CompareMode};
@@ -92,6 +93,26 @@ async fn create_wide_table(database: &Database, columns: &[&TypeColumn]) {
     database.exec(&statements).await;
 }
 
+/// Returns the options with which SQLite keeps numbers that have more digits than a double.
+pub(crate) fn casts_keeping_digits(from: Kind, to: Kind) -> &'static [&'static str] {
+    match (from, to) {
+        (Kind::Postgres, Kind::Sqlite) => &[
+            "--cast=numeric=NUMERIC_TEXT",
+            "--cast=numeric(20,5)=DECIMAL_TEXT(20,5)",
+            "--cast=numeric(38,20)=DECIMAL_TEXT(38,20)",
+            "--cast=numeric(60,30)=DECIMAL_TEXT(60,30)",
+            "--cast=numeric(65,30)=DECIMAL_TEXT(65,30)",
+            "--cast=numeric(1000,500)=DECIMAL_TEXT(1000,500)",
+        ],
+        (Kind::Mariadb | Kind::Mysql9, Kind::Sqlite) => &[
+            "--cast=bigint*unsigned=DECIMAL_TEXT(20,0)",
+            "--cast=decimal(38,20)=DECIMAL_TEXT(38,20)",
+            "--cast=decimal(65,30)=DECIMAL_TEXT(65,30)",
+        ],
+        _ => &[],
+    }
+}
+
 /// Copies a table of `from`'s types to `to`, both directly and through an archive, then copies it
 /// back. Compares the values after each copy.
 async fn round_trip(from: Kind, to: Kind, before: &[&str], columns: &[&[TypeColumn]]) {
@@ -105,19 +126,21 @@ async fn round_trip(from: Kind, to: Kind, before: &[&str], columns: &[&[TypeColu
     source.exec(before).await;
     create_wide_table(&source, &columns).await;
     let target = lab.database(to, "copy").await;
+    let casts = casts_keeping_digits(from, to);
     let enum_order = [
         "--accept=changed-results:wide.c* ENUM*",
         "--accept=changed-results:wide.c* mood",
     ];
-    lab.copy(&source, &target, &enum_order).await;
-    assertions::assert_verifies_equal(&lab, &source, &target, &[]).await;
+    let flags = [casts, &enum_order].concat();
+    lab.copy(&source, &target, &flags).await;
+    assertions::assert_verifies_equal(&lab, &source, &target, casts).await;
     row_diff::assert_same(&source, &target, &[]).await;
     let (archive, restored) = (
         local_archive(&lab, from),
         lab.database(to, "restored").await,
     );
     lab.clone(&source, &archive, &[]).ok().await;
-    lab.copy(&archive, &restored, &enum_order).await;
+    lab.copy(&archive, &restored, &flags).await;
     row_diff::assert_same(&source, &restored, &[]).await;
     let back = lab.database(from, "back").await;
     lab.copy(&target, &back, &[]).await;

@@ -8,6 +8,7 @@ use super::planning::{ScannableJob, plan_remaining};
 use super::scan_result::{ColumnProblems, ProblemCount, Resolution, ValueProblem};
 use super::schema_differences::find_differences;
 use crate::engine::mapping::indexes_and_keys::is_in_unique_key;
+use crate::engine::type_name_parser::is_text_type_name;
 use crate::engine::value_storage::SpecialType;
 use crate::plan::data_loss::{ColumnVerdict, Fidelity, Loss};
 use crate::plan::naming::ParentTableIndex;
@@ -111,7 +112,8 @@ fn table_findings(
             found
                 .problems
                 .into_iter()
-                .map(|entry| column.explain_conversion(column.finding(entry, resolution.clone()))),
+                .map(|entry| column.explain_conversion(column.finding(entry, resolution.clone())))
+                .map(|finding| column.ask_before_text(finding)),
         );
     }
     findings
@@ -229,6 +231,20 @@ impl AssessedColumn<'_> {
             finding.resolution = None;
         }
         finding
+    }
+
+    /// Leaves it to the user whether a number becomes text, which changes the results of queries.
+    fn ask_before_text(&self, mut finding: Finding) -> Finding {
+        let is_number = self.target.stored_as == Some(StoredForm::Number);
+        let makes_text = |it: &mut Resolution| {
+            is_number && matches!(it, Resolution::Cast(to) if is_text_type_name(to.as_str()))
+        };
+        let Some(cast) = finding.resolution.take_if(makes_text) else {
+            return finding;
+        };
+        let advice = "text keeps every digit, but compares and sorts as text; to round a \
+                      decimal instead, accept number-range";
+        finding.with_choice(cast, advice)
     }
 
     fn is_accepted(&self, loss: Loss) -> bool {

@@ -7,7 +7,7 @@ use std::borrow::Cow;
 use crate::plan::data_loss::{ColumnVerdict, Loss};
 use crate::row::canonical_text::{
     canonical_uuid, date_parts, decimal_digit_counts, expand_exponent, int_range, is_zero_date,
-    split_decimal,
+    split_decimal, trim_fraction_zeros,
 };
 use crate::row::conversion::temporal::next_time;
 use crate::row::conversion::{Converter, is_all_zero_date};
@@ -45,7 +45,7 @@ pub(super) struct ValueCheck {
     precedes_conversion: bool,
     /// The number of decimal places to which the target rounds a floating-point number.
     float_scale: Option<u8>,
-    /// Whether the target stores a decimal as a 64-bit integer or a double.
+    /// Whether the target stores a number as a 64-bit integer or a double.
     is_inexact_decimal: bool,
 }
 
@@ -201,10 +201,9 @@ impl ValueCheck {
                 Cow::Borrowed(_) => ValueFit::Fits,
                 Cow::Owned(text) => ValueFit::Becomes(Some(Cow::Owned(text.into_bytes()))),
             },
-            Loss::NumberRange if self.is_inexact_decimal => match parse::<i64>(cell) {
-                Some(_) => ValueFit::Fits,
-                None => check_number(cell, &self.source_type, &CanonicalType::Float64),
-            },
+            Loss::NumberRange if self.is_inexact_decimal => {
+                check_stored_number(cell, &self.source_type, &self.target_type)
+            }
             Loss::NumberRange => match self.float_scale {
                 Some(scale) => check_float_scale(cell, scale, &self.source_type, &self.target_type),
                 None => check_number(cell, &self.source_type, &self.target_type),
@@ -340,6 +339,45 @@ fn check_number<'a>(cell: &'a [u8], row: &CanonicalType, target: &CanonicalType)
             }
         }
         _ => ValueFit::Fits,
+    }
+}
+
+/// Checks that a number fits its target type, and also a signed 64-bit integer or a double. An integer
+/// type is never rounded to a double, because its values identify something.
+fn check_stored_number<'a>(
+    cell: &'a [u8],
+    row: &CanonicalType,
+    target: &CanonicalType,
+) -> ValueFit<'a> {
+    let (number, mut is_rounded) = match check_number(cell, row, target) {
+        ValueFit::Fits => (Cow::Borrowed(cell), false),
+        ValueFit::Is(number) => (number, false),
+        ValueFit::Becomes(Some(number)) => (number, true),
+        unfit => return unfit,
+    };
+    let integer = parse::<i64>(trim_fraction_zeros(&number));
+    let replacement = match integer {
+        // With a decimal point, such an integer would be stored through a double.
+        Some(int) if int.unsigned_abs() > 1_u64 << f64::MANTISSA_DIGITS => {
+            Some(int.to_string().into_bytes())
+        }
+        Some(_) => None,
+        None if matches!(target, CanonicalType::Int { .. }) && !is_not_a_number(cell) => {
+            return ValueFit::Never;
+        }
+        None => match check_number(&number, row, &CanonicalType::Float64) {
+            ValueFit::Becomes(nearest) => {
+                is_rounded = true;
+                nearest.map(Cow::into_owned)
+            }
+            ValueFit::Never => return ValueFit::Never,
+            _ => None,
+        },
+    };
+    match replacement.map_or(number, Cow::Owned) {
+        stored if is_rounded => ValueFit::Becomes(Some(stored)),
+        stored if *stored == *cell => ValueFit::Fits,
+        stored => ValueFit::Is(stored),
     }
 }
 

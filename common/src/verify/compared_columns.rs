@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::column_checks::accepts_generated_values;
-use crate::plan::naming;
-use crate::schema::{CanonicalType, Catalog, Column, ExistingObjects};
+use crate::plan::data_loss::Loss;
+use crate::plan::{TablePlan, naming};
+use crate::schema::{CanonicalType, Catalog, Column, Engine, ExistingObjects, StoredForm};
 use crate::spec::job::{JobPurpose, JobSpec};
 
 pub(super) fn match_target_columns(
@@ -65,5 +66,42 @@ fn compare_generated_values(source: &mut Column, target: &mut Column, spec: &Job
         && (target.generated.is_none() || matches!(spec.purpose, JobPurpose::Verify(_)))
     {
         (source.generated, source.default, target.generated) = (None, None, None);
+    }
+}
+
+/// Compares every digit of the numbers that a dynamically typed target could round, unless the user
+/// accepts that rounding. A text column has all digits, and so have the BLOBs that Sterna 0.2 wrote.
+/// `existing` has the target's column for each copied column.
+pub(super) fn compare_all_digits(
+    table: &mut TablePlan,
+    existing: &mut [Option<Column>],
+    engine: Engine,
+    spec: &JobSpec,
+) {
+    let (name, mut exact) = (table.source.full_name(), Vec::new());
+    let planned = table
+        .rows()
+        .copied_columns()
+        .zip(table.target.copied_columns());
+    for (no, ((row, target), own)) in planned.zip(existing).enumerate() {
+        let is_number =
+            engine.facts().takes_any_value && target.stored_as == Some(StoredForm::Number);
+        let Some(own) = own.as_mut().filter(|_| is_number) else {
+            continue;
+        };
+        let is_text = engine.dialect().is_called_text(own);
+        own.stored_as = target.stored_as.filter(|_| !is_text);
+        let column = table.source_name(&row.name);
+        let mut stated = spec.accept.iter().filter(|it| !it.is_implied());
+        let is_rounded = !matches!(row.canonical, CanonicalType::Int { .. })
+            && stated.any(|it| it.covers(Loss::NumberRange, &name, column));
+        if !is_rounded && row.canonical == target.canonical {
+            exact.push(no);
+        }
+    }
+    for (no, verdict) in table.columns.iter_mut().enumerate() {
+        if exact.contains(&no) && !verdict.is_converted() {
+            verdict.losses.retain(|it| it.loss != Loss::NumberRange);
+        }
     }
 }

@@ -388,7 +388,8 @@ fn adapt_to_target_table(
     sides: ComparedEndpoints,
 ) -> Result<TablePlan, String> {
     let expected: Vec<Column> = table.target.copied_columns().cloned().collect();
-    let pairs = paired_columns(&table, &expected, found, filter, sides)?;
+    let mut pairs = paired_columns(&table, &expected, found, filter, sides)?;
+    super::compared_columns::compare_all_digits(&mut table, &mut pairs, sides.target_engine, spec);
     require_planned_conversions(&table, &pairs, spec, sides)?;
     if pairs.iter().any(Option::is_none) {
         without_unpaired(&mut table, &pairs)?;

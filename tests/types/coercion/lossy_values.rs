@@ -140,6 +140,14 @@ pub const POSTGRES_TO_SQLITE: &[LossyValue] = &[
     ),
     lossy("numeric(10,2)", "1.5", "'NaN'", "not-a-number", Null),
     lossy("real", "1.5", "'NaN'", "not-a-number", Null),
+    lossy(
+        "numeric",
+        "1.50",
+        "0.50000000000000000001",
+        "number-range",
+        Value("0.5"),
+    ),
+    lossy("numeric", "0", "1e400", "number-range", Refused),
 ];
 
 pub const SQLITE_TO_MYSQL: &[LossyValue] = &[

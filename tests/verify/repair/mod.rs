@@ -74,7 +74,8 @@ async fn pair(from: Kind, to: Kind) {
     let source = lab.database(from, "proved_src").await;
     source.exec(&dataset::source_statements(from, to)).await;
     let target = lab.database(to, "proved_tgt").await;
-    lab.copy(&source, &target, ACCEPT).await;
+    let args = [ACCEPT, crate::types::casts_keeping_digits(from, to)].concat();
+    lab.copy(&source, &target, &args).await;
     target.exec(&dataset::damage_statements(from, to)).await;
     let plan = lab.dir.file("repair.json");
     let finished = verify(&lab, &source, &target, &["--plan", &plan]).await;

@@ -47,7 +47,8 @@ impl MutationFixture {
         let accept: Vec<String> = { ACCEPTED_LOSSES.iter() }
             .flat_map(|loss| ["--accept".to_owned(), format!("{loss}:*")])
             .collect();
-        let accept: Vec<&str> = accept.iter().map(String::as_str).collect();
+        let mut accept: Vec<&str> = accept.iter().map(String::as_str).collect();
+        accept.extend_from_slice(crate::types::casts_keeping_digits(from, to));
         lab.copy(&source, &target, &accept).await;
         let save = |table: &&str| format!("CREATE TABLE saved_{table} AS SELECT * FROM {table}");
         let save: Vec<String> = dataset::TABLES.iter().map(save).collect();

@@ -193,7 +193,8 @@ impl MappedColumn<'_> {
         };
         let scales = scale(self.row).zip(scale(self.target));
         let has_digits = self.verdict.is_converted()
-            || self.target.stored_as == Some(StoredForm::Number)
+            || (self.target.stored_as == Some(StoredForm::Number)
+                && !matches!(self.target.canonical, T::Int { .. }))
             || scales.is_none_or(|(from, to)| from > to);
         let mut losses = self.verdict.losses.iter();
         losses

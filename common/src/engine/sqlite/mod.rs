@@ -155,6 +155,16 @@ impl Dialect for SqliteDialect {
         target_table_mapping::map_column_type(table, column)
     }
 
+    fn earlier_column(
+        &self,
+        table: &TableSchema,
+        _: &[&TableSchema],
+        column: &Column,
+    ) -> Option<(CanonicalType, String)> {
+        target_table_mapping::earlier_text_type(column)
+            .or_else(|| target_table_mapping::map_column_type(table, column))
+    }
+
     fn finish(
         &self,
         sources: &[&TableSchema],

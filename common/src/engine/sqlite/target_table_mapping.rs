@@ -1,6 +1,6 @@
 //! Maps tables from other engines to SQLite. A column keeps its type name, so that a migration back
 //! can recover the type, unless SQLite's affinity for that name would change values. In that case
-//! it gets TEXT affinity.
+//! it gets TEXT affinity. Numbers never do, because they would compare and sort as text.
 
 use std::collections::BTreeMap;
 
@@ -8,11 +8,6 @@ use crate::engine::mapping::{column_defaults, indexes_and_keys};
 use crate::engine::{MappingContext, MappingDiagnostics};
 use crate::schema::{CanonicalType, Column, ColumnDefault, Engine, Omission, TableSchema};
 
-/// Significant digits a double holds without loss.
-const DOUBLE_DIGITS: u16 = 15;
-/// A decimal that is wider than a double and has a larger scale than this is stored as text, since
-/// even small values may use all its digits.
-const SCALE_MAX: u16 = 8;
 /// The longest VARCHAR that MySQL allows with utf8mb4. Longer columns are declared as TEXT.
 const VARCHAR_MAX: u32 = 16_383;
 
@@ -134,6 +129,18 @@ pub(crate) fn map_column_type(
     Some((canonical, declared_type(column, is_rowid)?))
 }
 
+/// Returns the text type in which Sterna 0.2 stored a number, if it did.
+pub(crate) fn earlier_text_type(column: &Column) -> Option<(CanonicalType, String)> {
+    let native = match column.canonical {
+        CanonicalType::Numeric => "NUMERIC_TEXT".to_owned(),
+        CanonicalType::Decimal { precision, scale } if precision > 15 && scale > 8 => {
+            format!("DECIMAL_TEXT({precision},{scale})")
+        }
+        _ => return None,
+    };
+    Some((column.canonical.clone(), native))
+}
+
 fn declared_type(column: &Column, rowid_key: bool) -> Option<String> {
     let with_fraction = |name: &str, fraction: u8| match fraction {
         0 => name.to_owned(),
@@ -142,7 +149,7 @@ fn declared_type(column: &Column, rowid_key: bool) -> Option<String> {
     Some(match &column.canonical {
         CanonicalType::Bool => "BOOLEAN".into(),
         CanonicalType::Int { .. } if rowid_key => "INTEGER".into(),
-        // SQLite integers end at 2^63. Declared as a decimal, every value stays in range when read
+        // Sterna 0.2 stored values above 2^63. Declared as a decimal, they stay in range when read
         // for another engine.
         CanonicalType::Int {
             bits: 64,
@@ -162,14 +169,7 @@ fn declared_type(column: &Column, rowid_key: bool) -> Option<String> {
                 name.into()
             }
         }
-        // A value with more digits than a double is stored as a BLOB, which sorts after all
-        // numbers.
-        CanonicalType::Decimal { precision, scale }
-            if *precision <= DOUBLE_DIGITS || *scale <= SCALE_MAX =>
-        {
-            format!("DECIMAL({precision},{scale})")
-        }
-        CanonicalType::Decimal { precision, scale } => format!("DECIMAL_TEXT({precision},{scale})"),
+        CanonicalType::Decimal { precision, scale } => format!("DECIMAL({precision},{scale})"),
         // FLOAT is avoided because in SQLite it denotes a double.
         CanonicalType::Float32 => "FLOAT4".into(),
         CanonicalType::Float64 => "DOUBLE".into(),
@@ -187,7 +187,7 @@ fn declared_type(column: &Column, rowid_key: bool) -> Option<String> {
         CanonicalType::Timestamp { fraction } => with_fraction("TIMESTAMP", *fraction),
         CanonicalType::Year => "YEAR".into(),
         CanonicalType::Json => "JSON_TEXT".into(),
-        CanonicalType::Numeric => "NUMERIC_TEXT".into(),
+        CanonicalType::Numeric => "NUMERIC".into(),
         CanonicalType::Uuid => "UUID_TEXT".into(),
         CanonicalType::Inet => "INET_TEXT".into(),
         CanonicalType::Enum { .. } | CanonicalType::Set { .. } => "TEXT".into(),

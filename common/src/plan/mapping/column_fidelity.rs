@@ -3,7 +3,9 @@
 
 use super::accepted_losses::AcceptanceMatcher;
 use super::casts::{TableOrigin, find_cast, find_origin};
-use super::type_compatibility::{TypeConversion, classify_conversion, loses_time_precision};
+use super::type_compatibility::{
+    TypeConversion, classify_conversion, is_wide_number, loses_time_precision,
+};
 use super::{conversions, existing_tables};
 use crate::base::glob_pattern;
 use crate::engine::mapping::indexes_and_keys;
@@ -12,7 +14,7 @@ use crate::engine::{MappingContext, MappingDiagnostics, type_name_parser};
 use crate::plan::data_loss::{ColumnVerdict, Fidelity, Loss, PossibleLoss};
 use crate::plan::naming;
 use crate::row::conversion::Converter;
-use crate::schema::{CanonicalType, Column, EndpointFacts, StoredForm, TableSchema};
+use crate::schema::{CanonicalType, Column, EndpointFacts, Engine, StoredForm, TableSchema};
 use crate::spec::job::JobSpec;
 use crate::spec::transform_rules::ColumnRule;
 use crate::transform::uuid_format::UuidFormat;
@@ -53,7 +55,8 @@ impl TablePair<'_> {
             assessed
                 .losses
                 .extend(self.text_losses(source, target, encoding.is_some()));
-            assessed.losses.extend(self.storage_rounding(target));
+            let rounding = self.storage_rounding(target, &assessed.losses);
+            assessed.losses.extend(rounding);
             assessed.losses.sort();
             assessed.losses.dedup();
             if assessed.impossible {
@@ -157,10 +160,11 @@ impl TablePair<'_> {
     }
 
     /// Returns the loss of a column that stores fewer digits than its canonical type has.
-    fn storage_rounding(&self, target: &Column) -> Option<Loss> {
+    fn storage_rounding(&self, target: &Column, losses: &[Loss]) -> Option<Loss> {
         let MappingContext { from, to, .. } = self.context;
         let rounds = if to.facts().takes_any_value {
-            target.stored_as == Some(StoredForm::Number)
+            // The acceptance of a lossy cast includes its rounding.
+            target.stored_as == Some(StoredForm::Number) && !losses.contains(&Loss::TypeCast)
         } else {
             target.float_scale().is_some()
         };
@@ -251,6 +255,19 @@ impl TablePair<'_> {
                 "{shown}: its values are not verified, because the target server converts them \
                  {types}"
             ));
+        }
+    }
+}
+
+/// On a dynamically typed target, marks the columns whose numbers may not fit the integer or double in
+/// which they are stored.
+pub(super) fn mark_wide_numbers(table: &mut TableSchema, to: Engine, spec: &JobSpec) {
+    if !to.facts().takes_any_value || spec.keeps_earlier_types() {
+        return;
+    }
+    for column in &mut table.columns {
+        if is_wide_number(&column.canonical) && !to.dialect().is_called_text(column) {
+            column.stored_as = Some(StoredForm::Number);
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Maps onto target tables that already exist. The plan adopts their column types, keys and
 //! indexes, and values are checked against those types.
 
+use super::type_compatibility::is_wide_number;
 use crate::engine::{IdentifierRules, MappingDiagnostics, type_name_parser};
 use crate::schema::table_index::TableIndex;
 use crate::schema::{CanonicalType, Column, EndpointFacts, Engine, StoredForm, TableSchema};
@@ -27,7 +28,7 @@ fn adopt_declared_types(
     spec: &JobSpec,
 ) {
     adopt_uuid_formats(table, found, &engine.facts().names);
-    adopt_inexact_decimals(table, found, engine);
+    adopt_number_storage(table, found, engine);
     if spec.reverse.is_none() && spec.source.engine() != Some(engine) {
         adopt_integers(table, found, engine);
     }
@@ -46,9 +47,9 @@ fn adopt_uuid_formats(table: &mut TableSchema, found: &TableSchema, names: &Iden
     }
 }
 
-/// On a dynamically typed target, marks the wide decimals whose existing columns do not keep their
-/// text, but convert it to an integer or a double.
-fn adopt_inexact_decimals(table: &mut TableSchema, found: &TableSchema, engine: Engine) {
+/// On a dynamically typed target, lets each existing column decide whether a wide number is stored as
+/// text, or as an integer or a double.
+fn adopt_number_storage(table: &mut TableSchema, found: &TableSchema, engine: Engine) {
     let is_decimal = |it: &Column| {
         matches!(
             it.canonical,
@@ -56,16 +57,16 @@ fn adopt_inexact_decimals(table: &mut TableSchema, found: &TableSchema, engine: 
         )
     };
     let is_text = |it: &Column| engine.dialect().is_called_text(it);
-    for column in table
-        .columns
-        .iter_mut()
-        .filter(|it| is_decimal(it) && is_text(it))
-    {
-        let own = found
-            .columns
-            .iter()
-            .find(|own| engine.facts().names.alike(&own.name, &column.name));
-        if let Some(own) = own.filter(|own| is_decimal(own) && !is_text(own)) {
+    for column in &mut table.columns {
+        let mut existing = found.columns.iter();
+        let Some(own) = existing.find(|own| engine.facts().names.alike(&own.name, &column.name))
+        else {
+            continue;
+        };
+        if is_text(own) && !is_text(column) && is_wide_number(&column.canonical) {
+            column.native_type.clone_from(&own.native_type);
+            column.stored_as = None;
+        } else if !is_text(own) && is_text(column) && is_decimal(own) && is_decimal(column) {
             column.native_type.clone_from(&own.native_type);
             column.stored_as = Some(StoredForm::Number);
         }

@@ -509,6 +509,7 @@ fn map_columns(
             None => report_unsupported_type(source, column, context.to, mapping),
         }
     }
+    column_fidelity::mark_wide_numbers(&mut table, context.to, spec);
     table
 }
 

@@ -84,6 +84,20 @@ pub(crate) fn loses_time_precision(from: &CanonicalType, to: &CanonicalType) -> 
     }
 }
 
+/// Returns whether a type has values that neither a signed 64-bit integer nor a double holds.
+pub(super) fn is_wide_number(canonical: &CanonicalType) -> bool {
+    match *canonical {
+        CanonicalType::Int { bits, unsigned } => bits == 64 && unsigned,
+        CanonicalType::Decimal {
+            precision,
+            scale: 0,
+        } => u32::from(precision) > i64::MAX.ilog10(),
+        CanonicalType::Decimal { precision, .. } => u32::from(precision) > f64::DIGITS,
+        CanonicalType::Numeric => true,
+        _ => false,
+    }
+}
+
 fn is_integer(canonical: &CanonicalType) -> bool {
     matches!(
         canonical,

@@ -370,7 +370,22 @@ fn unsigned_rowid_key_is_guarded() {
     let (target, verdicts) = &mapped.tables[0];
     assert_eq!(natives(target), ["INTEGER", "DECIMAL(20,0)"]);
     assert_eq!(verdicts[0].verdict, Fidelity::Guarded);
-    assert_eq!(verdicts[1].verdict, Fidelity::Widened);
+    assert_eq!(verdicts[1].verdict, Fidelity::Guarded);
+}
+
+#[test]
+fn only_earlier_jobs_store_numbers_as_text() {
+    let price = column("price", "numeric", CanonicalType::Numeric);
+    let source = table("t", vec![price], &[]);
+    for (is_earlier, native, losses) in [(false, "NUMERIC", 1), (true, "NUMERIC_TEXT", 0)] {
+        let mapped = map_with(&[&source], Engine::Postgres, Engine::Sqlite, |spec| {
+            spec.hides_as_stated = is_earlier;
+        })
+        .expect("mappable");
+        let (target, verdicts) = &mapped.tables[0];
+        assert_eq!(natives(target), [native]);
+        assert_eq!(verdicts[0].losses.len(), losses);
+    }
 }
 
 #[test]

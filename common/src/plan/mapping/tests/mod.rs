@@ -251,7 +251,7 @@ fn mysql_types_keep_their_names_where_sqlite_keeps_their_values() {
         ("int(10) unsigned", int(32, true), "INT UNSIGNED"),
         ("tinyint(1)", int(8, false), "TINYINT"),
         ("decimal(10,2)", decimal(10, 2), "DECIMAL(10,2)"),
-        ("decimal(30,10)", decimal(30, 10), "DECIMAL_TEXT(30,10)"),
+        ("decimal(30,10)", decimal(30, 10), "DECIMAL(30,10)"),
         ("float", CanonicalType::Float32, "FLOAT4"),
         (
             "varchar(40)",

@@ -233,8 +233,8 @@ pub(crate) fn read_canonical<'c>(
         // TEXT affinity preserves every digit.
         _ if affinity == Affinity::Text => Ok(SqliteValueRef::Text(cell)),
         T::Float32 | T::Float64 => read_float(canonical, cell),
-        // SQLite would round a number above `i64::MAX`. A BLOB stays exact and sorts after all
-        // numbers.
+        // SQLite would round a number above `i64::MAX`. A BLOB stays exact but sorts after all
+        // numbers, so only jobs of Sterna 0.2 write one.
         T::Int { unsigned: true, .. } if parse::<i64>(cell).is_err() => {
             parse::<u64>(cell).map(|_| SqliteValueRef::Blob(cell))
         }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use common::base::error_code::Code;
 use common::plan::TablePlan;
 use common::row::batch::RowBatch;
-use common::schema::{CanonicalType, CellForm};
+use common::schema::{CanonicalType, CellForm, StoredForm};
 use connector_base::{Error, Result};
 use rusqlite::Connection;
 
@@ -25,6 +25,8 @@ struct InsertColumn {
     /// Canonical type of the incoming cells.
     canonical: CanonicalType,
     affinity: Affinity,
+    /// Whether every value must be stored as a number. Jobs of Sterna 0.2 store long ones as BLOBs.
+    is_number: bool,
     notation: Option<TimeNotation>,
     form: CellForm,
 }
@@ -59,6 +61,7 @@ impl BatchInserter {
                 name: column.name.clone(),
                 canonical: row.canonical.clone(),
                 affinity: Affinity::from_declared(&column.native_type),
+                is_number: column.stored_as == Some(StoredForm::Number),
                 notation: TimeNotation::from_column(column)
                     .filter(|_| table.form == CellForm::Canonical),
                 form: table.form,
@@ -67,6 +70,7 @@ impl BatchInserter {
                 name: name.clone(),
                 canonical: CanonicalType::Any,
                 affinity: Affinity::from_declared(""),
+                is_number: false,
                 notation: None,
                 form: CellForm::Native,
             }))
@@ -122,7 +126,13 @@ impl BatchInserter {
             (None, _) => Ok(SqliteValueRef::Null),
             (Some(cell), CellForm::Native) => read_tagged(cell),
             (Some(cell), CellForm::Canonical) => {
-                read_canonical(&column.canonical, column.affinity, cell)
+                match read_canonical(&column.canonical, column.affinity, cell) {
+                    Ok(SqliteValueRef::Blob(digits)) if column.is_number => Err(format!(
+                        "{} has more digits than a SQLite number can store",
+                        String::from_utf8_lossy(digits)
+                    )),
+                    value => value,
+                }
             }
         };
         value.map_err(|reason| {

@@ -262,7 +262,10 @@ fn plan_from_mysql(source: &TableSchema) -> TablePlan {
         servers: None,
         findings: Default::default(),
     };
-    let plan = common::plan::build_plan(catalog, &dummy_spec(), 7, 1).expect("a plan");
+    let mut spec = dummy_spec();
+    let keep_digits = "decimal(30,10)=DECIMAL_TEXT(30,10)";
+    spec.casts.push(keep_digits.parse().expect("a cast"));
+    let plan = common::plan::build_plan(catalog, &spec, 7, 1).expect("a plan");
     plan.tables.into_iter().next().expect("one table")
 }
 
