@@ -60,6 +60,36 @@ async fn postgres_evaluates_expressions_in_the_zone_of_the_database() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn postgres_needs_the_zone_of_the_source_or_acceptance() {
+    let server = PgServer::start(&["timezone=UTC"]);
+    for name in ["shop", "copy", "accepting"] {
+        server.create(name);
+    }
+    let set_zone = |name: &str| {
+        let statement = format!("ALTER DATABASE {name} SET TimeZone = 'Europe/Berlin'");
+        server.sql("postgres", &statement);
+    };
+    set_zone("shop");
+    server.sql(
+        "shop",
+        "CREATE TABLE sale (id int PRIMARY KEY, at timestamp DEFAULT now())",
+    );
+    let (source, target) = (server.url("shop"), server.url("copy"));
+    let accept = "changed-results:TimeZone";
+    let refused = clone(&TestDir::new(), &source, &target).run().await;
+    assert!(
+        refused.code != 0 && refused.stderr.contains(accept),
+        "{refused}"
+    );
+    clone(&TestDir::new(), &source, &server.url("accepting"))
+        .args(&["--accept", accept])
+        .ok()
+        .await;
+    set_zone("copy");
+    clone(&TestDir::new(), &source, &target).ok().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn mariadb_expressions_that_depend_on_the_zone_need_acceptance() {
     let server = MariadbServer::start(&["--default-time-zone=+09:00"]).await;
     let (source, target) = (server.create("shop").await, server.create("copy").await);

@@ -1,4 +1,5 @@
-//! The settings of a database that determine how its text is stored, sorted and case-folded.
+//! The settings of a database that determine how its text is stored, sorted and case-folded, and
+//! in which zone its expressions see times.
 
 use std::collections::BTreeMap;
 
@@ -9,6 +10,9 @@ use serde::{Deserialize, Serialize};
 pub struct DatabaseLocale {
     /// The value of each option of `CREATE DATABASE` that is set.
     pub settings: BTreeMap<String, String>,
+    /// The time zone of an ordinary session, on an engine whose databases can each have their own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub time_zone: Option<String>,
 }
 
 /// Which letters `lower` and `upper` convert in a PostgreSQL locale, and to what.
@@ -27,6 +31,7 @@ impl DatabaseLocale {
         let settings = pairs.filter_map(|(name, value)| Some(((*name).to_owned(), value?)));
         DatabaseLocale {
             settings: settings.collect(),
+            time_zone: None,
         }
     }
 

@@ -1,11 +1,13 @@
-//! The check `locale`: compares the encoding and locale of two databases of one product. A job does
-//! not alter an existing target database, so it cannot migrate them.
+//! The check `locale`: compares the encoding, locale and time zone of two databases of one product.
+//! A job does not alter an existing target database, so it cannot migrate them.
 
+use common::assessment::behavior::server_zones::{TIME_ZONE_CHECK, is_same_zone};
 use common::base::error_code::Code;
 use common::plan::objects::is_other_product;
 use common::plan::preflight_result::{Check, CheckScope};
 use common::schema::inventory::{Consequence, Item, Reason};
-use common::schema::{EndpointFacts, Engine, TableSchema};
+use common::schema::locale::DatabaseLocale;
+use common::schema::{CanonicalType, EndpointFacts, Engine, TableSchema};
 use common::spec::job::JobSpec;
 use connector_base::Connector;
 use connector_base::shared::preflight::check_result_builders::check_not_run;
@@ -14,29 +16,65 @@ const NAME: &str = "locale";
 /// The calls as PostgreSQL prints them in a definition.
 const CASE_CALLS: [&str; 4] = ["lower(", "upper(", "initcap(", "casefold("];
 
-/// Returns `None` if the locales are equal, or if one side has none.
+/// Returns nothing if the locales are equal, or if one side has none.
 pub(super) async fn check(
     (source, from): (&dyn Connector, &EndpointFacts),
     (target, to): (&dyn Connector, &EndpointFacts),
     spec: &JobSpec,
     tables: &[TableSchema],
-) -> Option<Check> {
+) -> Vec<Check> {
     let has_parent_job = spec.reload.is_some() || spec.reverse.is_some();
     if has_parent_job || spec.target.is_archive() || is_other_product(from, to) {
-        return None;
+        return Vec::new();
     }
     let engine = from.engine;
-    let (from, to) = match tokio::join!(source.locale(spec), target.locale(spec)) {
-        (Ok(from), Ok(to)) => from.zip(to)?,
-        (Err(error), _) | (_, Err(error)) => {
-            return Some(check_not_run(NAME, CheckScope::Both, error));
+    match tokio::join!(source.locale(spec), target.locale(spec)) {
+        (Ok(Some(from)), Ok(Some(to))) => {
+            let text = compare_text_rules(&from, &to, tables, engine);
+            Vec::from_iter(text.into_iter().chain(compare_zones(&from, &to, tables)))
         }
-    };
-    let unlike = [from.options_unlike(&to), to.options_unlike(&from)];
+        (Err(error), _) | (_, Err(error)) => vec![check_not_run(NAME, CheckScope::Both, error)],
+        _ => Vec::new(),
+    }
+}
+
+/// Asks for acceptance if the job's dates and times would be computed in another zone.
+fn compare_zones(
+    from: &DatabaseLocale,
+    to: &DatabaseLocale,
+    tables: &[TableSchema],
+) -> Option<Check> {
+    let (from, to) = (from.time_zone.as_deref()?, to.time_zone.as_deref()?);
+    let mut columns = tables.iter().flat_map(|table| &table.columns);
+    let has_times = columns.any(|column| {
+        column.canonical.is_dated() || matches!(column.canonical, CanonicalType::Time { .. })
+    });
+    if !has_times || is_same_zone(from, to) {
+        return None;
+    }
+    let found = format!("the source database has the time zone {from}, but the target has {to}");
+    let fix = format!("run ALTER DATABASE ... SET TimeZone = '{from}' on the target");
+    let (reason, consequence) = (Reason::NoEquivalent, Consequence::Results);
+    let item = Item::omitted("session default", "TimeZone", reason, consequence)
+        .with_note(format!("{found}: {fix}"));
+    let check = Check::warning(TIME_ZONE_CHECK, CheckScope::Both, Code::CheckFound, found).means(
+        "defaults, constraints, materialized views and the application's sessions would compute \
+         other local times",
+    );
+    Some(check.with_items([item]).fix(format!("-- {fix}")))
+}
+
+fn compare_text_rules(
+    from: &DatabaseLocale,
+    to: &DatabaseLocale,
+    tables: &[TableSchema],
+    engine: Engine,
+) -> Option<Check> {
+    let unlike = [from.options_unlike(to), to.options_unlike(from)];
     if unlike.iter().all(Vec::is_empty) {
         return None;
     }
-    let changes_case = from.converts_case_unlike(&to);
+    let changes_case = from.converts_case_unlike(to);
     let [from, to] = unlike.map(|options| match options.as_slice() {
         [] => "the default".to_owned(),
         options => options.join(" "),

@@ -99,7 +99,8 @@ impl ServerZones {
     }
 }
 
-fn is_same_zone(left: &str, right: &str) -> bool {
+/// Returns whether two zones that servers report always have the same offset.
+pub fn is_same_zone(left: &str, right: &str) -> bool {
     let zones = parse_server_zone(left).zip(parse_server_zone(right));
     left == right || zones.is_some_and(|(left, right)| left.has_same_offsets(&right))
 }

@@ -1,6 +1,7 @@
 //! Lists and creates the databases of a server.
 
 use async_trait::async_trait;
+use common::assessment::behavior::server_zones::is_same_zone;
 use common::base::error_code::{Code, ErrorClass, Failure};
 use common::base::limits::TRANSFER_DEADLINE_MS;
 use common::engine::url_encoding::decode_component;
@@ -80,7 +81,26 @@ impl DatabaseServer for PgEndpoint {
     }
 
     async fn create_database(&self, name: &str, locale: Option<&DatabaseLocale>) -> Result<()> {
-        create(self, name, name, locale).await
+        create(self, name, name, locale).await?;
+        let Some(zone) = locale.and_then(|locale| locale.time_zone.as_deref()) else {
+            return Ok(());
+        };
+        // The zone must be set before the load, which evaluates expressions. A database that another
+        // account has created in the meantime keeps its own zone.
+        let mut session = self.open(Role::Target, PgPurpose::Ddl).await?;
+        let is_own = format!(
+            "SELECT datname::text FROM pg_catalog.pg_database WHERE datname = {} AND \
+             pg_catalog.pg_get_userbyid(datdba) = current_user",
+            quote_literal(name)
+        );
+        if !is_same_zone(zone, &session.default_time_zone())
+            && session.scalar(&is_own).await?.is_some()
+        {
+            let (name, zone) = (ident(name), quote_literal(zone));
+            let set_zone = format!("ALTER DATABASE {name} SET TimeZone = {zone}");
+            session.run(&set_zone).await?;
+        }
+        Ok(())
     }
 
     async fn stream_shortages(&self, count: u64) -> Result<Vec<(String, String)>> {

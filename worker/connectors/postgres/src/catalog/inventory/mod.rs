@@ -123,5 +123,8 @@ pub(crate) async fn read_locale(host: &PgEndpoint) -> Result<Option<DatabaseLoca
                coalesce(j ->> 'datlocale', j ->> 'daticulocale'), j ->> 'daticurules' FROM \
                pg_catalog.pg_database d, to_jsonb(d) j WHERE d.datname = current_database()";
     let row = session.row(sql).await?;
-    Ok(row.map(|row| DatabaseLocale::from_row(&OPTIONS, row)))
+    Ok(row.map(|row| DatabaseLocale {
+        time_zone: Some(session.default_time_zone()),
+        ..DatabaseLocale::from_row(&OPTIONS, row)
+    }))
 }
