@@ -112,3 +112,25 @@ async fn a_long_column_keeps_its_length_or_needs_acceptance() {
         assert_eq!(target.query_bool(lookups).await, Ok(true));
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unbounded_text_in_a_unique_key_stays_unbounded() {
+    for kind in [Kind::Mariadb, Kind::Mysql9] {
+        let Some(lab) = TestEnv::new(&[Kind::Postgres, kind]).await else {
+            continue;
+        };
+        let source = lab.database(Kind::Postgres, "src").await;
+        source
+            .exec(&[
+                "CREATE TABLE page (id int PRIMARY KEY, url text UNIQUE)",
+                "INSERT INTO page VALUES (1, repeat('/path', 200) || 'a')",
+            ])
+            .await;
+        let target = lab.database(kind, "tgt").await;
+        lab.copy(&source, &target, &[]).await;
+        let insert = |end| {
+            format!("INSERT INTO page (id, url) VALUES (2, concat(repeat('/path', 200), '{end}'))")
+        };
+        assert_outcomes(&target, &[(&insert('a'), false), (&insert('A'), true)]).await;
+    }
+}

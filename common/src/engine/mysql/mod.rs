@@ -167,6 +167,15 @@ impl Dialect for MysqlDialect {
         target_table_mapping::map_column_type(table, referring, column)
     }
 
+    fn earlier_column(
+        &self,
+        table: &TableSchema,
+        referring: &[&TableSchema],
+        column: &Column,
+    ) -> Option<(CanonicalType, String)> {
+        target_table_mapping::earlier_column_type(table, referring, column)
+    }
+
     fn finish(
         &self,
         sources: &[&TableSchema],

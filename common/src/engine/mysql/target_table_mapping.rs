@@ -203,19 +203,31 @@ fn fixed_bytes(canonical: &CanonicalType) -> u32 {
 }
 
 /// Returns the maximum length in characters that the column's keys allow, or `None` if they set no
-/// limit. A unique key sets none for a column that declares more, because it can be hashed.
+/// limit. A unique key sets none for a column that holds more, if the key can be hashed.
 fn key_chars_max(table: &TableSchema, referring: &[&TableSchema], column: &str) -> Option<u32> {
-    let unique = table.indexes.iter().filter(|index| index.unique);
-    let max = chars_in_keys(table, referring, unique, column)?;
+    let unique = || table.indexes.iter().filter(|index| index.unique);
+    let max = chars_in_keys(table, referring, unique(), column)?;
     let declared = match table.column(column).map(|column| &column.canonical) {
         Some(CanonicalType::Text { max_chars }) => *max_chars,
         Some(CanonicalType::Bytes { max_len }) => max_len.map(|it| it.div_ceil(UTF8MB4_CHAR_BYTES)),
         _ => None,
     };
-    if declared.is_some_and(|chars| chars > max) {
-        return chars_in_keys(table, referring, std::iter::empty(), column);
+    match declared {
+        Some(chars) if chars <= max => Some(max),
+        Some(_) => chars_in_keys(table, referring, std::iter::empty(), column),
+        None => {
+            let unhashed = unique().filter(|index| needs_whole_values(table, index));
+            chars_in_keys(table, referring, unhashed, column)
+        }
     }
-    Some(max)
+}
+
+/// Returns whether a unique key stands in for the primary key, or has an AUTO_INCREMENT column, which
+/// MariaDB does not hash.
+fn needs_whole_values(table: &TableSchema, index: &Index) -> bool {
+    let mut columns = index.columns.iter().filter_map(|it| table.column(&it.name));
+    table.primary_key.is_empty()
+        || columns.any(|it| it.auto_increment || table.primary_key == [it.name.as_str()])
 }
 
 /// Returns the maximum length in characters at which the column fits the primary key, the foreign
@@ -268,7 +280,23 @@ pub(crate) fn map_column_type(
     referring: &[&TableSchema],
     column: &Column,
 ) -> Option<(CanonicalType, String)> {
-    let key_chars = key_chars_max(table, referring, &column.name);
+    column_type(column, key_chars_max(table, referring, &column.name))
+}
+
+/// Like [`map_column_type`], but shortens a column to fit every unique key, as Sterna 0.2 did.
+pub(crate) fn earlier_column_type(
+    table: &TableSchema,
+    referring: &[&TableSchema],
+    column: &Column,
+) -> Option<(CanonicalType, String)> {
+    let unique = table.indexes.iter().filter(|index| index.unique);
+    column_type(
+        column,
+        chars_in_keys(table, referring, unique, &column.name),
+    )
+}
+
+fn column_type(column: &Column, key_chars: Option<u32>) -> Option<(CanonicalType, String)> {
     let same = column.canonical.clone();
     Some(match column.canonical.clone() {
         CanonicalType::Bool => (same, "TINYINT(1)".into()),
