@@ -124,10 +124,14 @@ async fn unbounded_text_in_a_unique_key_stays_unbounded() {
             .exec(&[
                 "CREATE TABLE page (id int PRIMARY KEY, url text UNIQUE)",
                 "INSERT INTO page VALUES (1, repeat('/path', 200) || 'a')",
+                "CREATE TABLE alias (path text PRIMARY KEY)",
             ])
             .await;
         let target = lab.database(kind, "tgt").await;
-        lab.copy(&source, &target, &[]).await;
+        let accept = "changed-results:alias.path";
+        let refused = lab.clone(&source, &target, &[]).run().await;
+        assert!(refused.stderr.contains(accept), "{refused}");
+        lab.copy(&source, &target, &["--accept", accept]).await;
         let insert = |end| {
             format!("INSERT INTO page (id, url) VALUES (2, concat(repeat('/path', 200), '{end}'))")
         };

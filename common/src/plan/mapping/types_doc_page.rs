@@ -66,7 +66,7 @@ in advance and reports what it omits.
 | unique key on columns that declare more than 3,072 bytes | enforced through hashes, with a prefix index for lookups |
 | primary or foreign key on such columns | the columns are shortened, which needs `--accept changed-results` |
 | unique key on text or bytes without a declared length | hashed too, unless the table has no primary key or the key includes a counter |
-| other key on such columns | the columns get the greatest length that fits the key |
+| other key on such columns | the columns get the greatest length that fits, which needs `--accept changed-results` |
 | more than 64 indexes | the last non-unique indexes are omitted |
 | MyISAM auto-increment column that is not first in its key | gets its own index and one counter for the whole table |
 

@@ -21,16 +21,17 @@ pub(super) fn report(
     report_enum_order(tables, origin, engine, spec, mapping);
 }
 
+/// Returns the greatest length of a text or binary column, which is `u32::MAX` if it declares none.
 fn declared_length(column: &Column) -> Option<u32> {
     match column.canonical {
         CanonicalType::Text { max_chars: length } | CanonicalType::Bytes { max_len: length } => {
-            length
+            Some(length.unwrap_or(u32::MAX))
         }
         _ => None,
     }
 }
 
-/// Reports the columns that get a shorter length than they declare, unless a cast asks for it.
+/// Reports the columns that get a shorter length than they have, unless a cast asks for it.
 fn report_shortened(
     (source, target): (&TableSchema, &TableSchema),
     origin: &TableOrigin<'_>,
@@ -42,8 +43,8 @@ fn report_shortened(
         if lengths.is_some_and(|(from, to)| to < from) && find_cast(spec, origin, from).is_none() {
             let (table, declared) = (source.full_name(), &from.native_type);
             let note = format!(
-                "{table}.{} becomes {} to fit its primary or foreign key, and rejects longer \
-                 values that {declared} accepts",
+                "{table}.{} becomes {} to fit its key, and rejects longer values that \
+                 {declared} accepts",
                 from.name, to.native_type
             );
             let omission = Omission::column_clause("length of", &table, &from.name, declared, note);

@@ -229,7 +229,7 @@ fn omitted_defaults_and_indexes_are_noted() {
     partial.native = Some("CREATE UNIQUE INDEX part ON t(s) WHERE s > ''".into());
     source.indexes = vec![partial, index("sqlite_autoindex_t_1", true, &["s"])];
     let (mapped, notes) = to_mysql(&[&source]);
-    assert_eq!(notes.len(), 3, "{notes:?}");
+    assert_eq!(notes.len(), 4, "{notes:?}");
     assert_eq!(mapped[0].columns[0].default, None);
     assert_eq!(
         mapped[0].columns[1].default,
