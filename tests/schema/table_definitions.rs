@@ -418,3 +418,21 @@ async fn an_enum_keeps_its_order_or_needs_acceptance() {
         .await;
     assert_all_true(&existing, &[is_ordered]).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_table_may_have_the_name_of_a_new_sequence() {
+    let kinds = [Kind::Mariadb, Kind::Postgres];
+    let lab = TestEnv::new(&kinds).await.expect("available");
+    let source = lab.database(Kind::Mariadb, "src").await;
+    source
+        .exec(&[
+            "CREATE TABLE foo (id INT AUTO_INCREMENT PRIMARY KEY)",
+            "CREATE TABLE foo_id_seq (n INT PRIMARY KEY)",
+            "INSERT INTO foo VALUES (7)",
+        ])
+        .await;
+    let target = lab.database(Kind::Postgres, "tgt").await;
+    lab.copy(&source, &target, &[]).await;
+    target.exec(&["INSERT INTO foo DEFAULT VALUES"]).await;
+    assert_all_true(&target, &["SELECT max(id) = 8 FROM foo"]).await;
+}

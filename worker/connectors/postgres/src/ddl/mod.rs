@@ -298,6 +298,10 @@ async fn run_create_task(ddl: &mut DdlSession, work: &mut DdlRequest) -> Result<
         }
         TargetMode::RequireEmpty | TargetMode::Append => {}
     }
+    if !ddl.same_engine {
+        // The server names an identity column's sequence TABLE_COLUMN_seq unless that name is taken.
+        to_create.sort_by_key(|table| !table.target.name.ends_with("_seq"));
+    }
     create_objects::create_tables_and_dependencies(ddl, work, to_create).await
 }
 
