@@ -31,7 +31,8 @@ async fn written_job_preserves_behavior_and_a_plain_clone_warns() {
         INSERT INTO t (id, seen, stars, level, name) SELECT seq, 0, 1, 1, seq FROM seq_1_to_5000;
         UPDATE t SET stars = 2, name = 'Ann' WHERE id = 4999; ANALYZE TABLE t";
     let job = Migration::new((Mariadb, source), (Postgres, "")).await;
-    let report = job.assess(&["--partition-size", "64KiB"]).await;
+    let accept = "--accept=changed-results:t.sum";
+    let report = job.assess(&["--partition-size", "64KiB", accept]).await;
     assert_eq!(report["exit_code"], 0);
     assert_eq!(
         decisions(&report),
@@ -53,7 +54,9 @@ async fn written_job_preserves_behavior_and_a_plain_clone_warns() {
     )
     .await;
 
-    let plain = job.run("clone", &["--target-mode", "recreate"]).await;
+    let plain = job
+        .run("clone", &["--target-mode", "recreate", accept])
+        .await;
     assert!(
         plain.code == 0 && plain.stderr.contains("--write-job"),
         "{plain}"

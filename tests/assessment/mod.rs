@@ -4,7 +4,7 @@ mod constraints;
 mod conversions;
 mod decisions;
 mod findings;
-mod fixture;
+pub(crate) mod fixture;
 mod generated_columns;
 mod job_files;
 mod time_zones;

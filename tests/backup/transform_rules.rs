@@ -191,7 +191,10 @@ async fn cross_engine_copy_rejects_column_generated_from_masked_one() {
         if is_chained {
             rules += &column("up", "drop = true");
         }
-        clone_with_rules(&lab, &rules, &live, &copy).ok().await;
+        clone_with_rules(&lab, &rules, &live, &copy)
+            .args(&["--accept=changed-results:post.*"])
+            .ok()
+            .await;
         let hidden = "SELECT text = 'x' AND low = 'x' AND tag = 'text' FROM post";
         assert_eq!(copy.query_bool(hidden).await, Ok(true));
     }

@@ -436,7 +436,12 @@ async fn unsupported_tables_are_reported_before_any_is_created() {
     let empty =
         "SELECT count(*) = 0 FROM information_schema.tables WHERE table_schema = DATABASE()";
     assert_eq!(target.query_bool(empty).await, Ok(true));
-    lab.copy(&source, &target, &["-t", "address"]).await;
+    lab.copy(
+        &source,
+        &target,
+        &["-t", "address", "--accept=changed-results:address.c*"],
+    )
+    .await;
     let intact = "SELECT c0 = repeat('😀', 50) AND c44 = c0 FROM address";
     assert_eq!(target.query_bool(intact).await, Ok(true));
 }
@@ -514,9 +519,12 @@ async fn sqlite_cdc_supports_application_collations_and_functions() {
         "UPDATE sqlite_master SET sql = replace(sql, 'NOCASE', 'LOCALIZED')",
     ];
     source.exec(&setup).await;
-    lab.follow_until_synced(&source, &target, &[]).await;
+    let accept = "--accept=changed-results:made.v";
+    lab.follow_until_synced(&source, &target, &[accept]).await;
     source.exec(&["INSERT INTO made VALUES (2, 'a')"]).await;
-    lab.follow(&source, &target, &["--complete"]).ok().await;
+    lab.follow(&source, &target, &["--complete", accept])
+        .ok()
+        .await;
     let both = "SELECT twice = 4 FROM made JOIN names USING (v)";
     assert_eq!(target.query_bool(both).await, Ok(true));
 }

@@ -21,7 +21,8 @@ async fn assert_defaults(from: Kind, targets: &[Kind], cases: &[DefaultCase]) {
         .await;
     for to in targets {
         let target = lab.database(*to, "defaults_copy").await;
-        let report = lab.copy(&source, &target, &["-o", "json"]).await;
+        let options = ["-o", "json", "--accept=changed-results:t.c*"];
+        let report = lab.copy(&source, &target, &options).await;
         target.exec(&["INSERT INTO t (id) VALUES (1)"]).await;
         for (no, (column, holds)) in cases.iter().enumerate() {
             let is_named = report.stdout.contains(&format!("t.c{no}: the default"));

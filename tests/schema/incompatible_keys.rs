@@ -18,6 +18,7 @@ async fn copy_with_notes(lab: &TestEnv, source: &Database, to: Kind, notes: &[&s
     let accept = [
         "--accept=omitted-integrity:*",
         "--accept=changed-results:group*",
+        "--accept=changed-results:t.id",
     ];
     let plan = sterna("plan")
         .args(&["-o", "json"])

@@ -4,6 +4,7 @@ use serde_json::Value;
 use test_support::processes::sterna_command::{Sterna, TestDir, read_lossy};
 use test_support::test_env::{Kind, TestEnv};
 
+use crate::assessment::fixture::{Migration, assert_true};
 use crate::cutover::engine_pairs::DatabasePair;
 use crate::cutover::fixture::CutoverFixture;
 use crate::faults::fixture::server_pool::Engine;
@@ -169,6 +170,52 @@ async fn conflict_clauses_of_sqlite_are_listed_for_another_engine() {
         env.dir.path(),
         &["plan", &source.url, &target.url, "-o", "json"],
     );
-    let planned = plan.ok().await.json();
-    assert_eq!(reason(&planned, "kv", "behavior"), "no_equivalent");
+    let planned = plan
+        .args(&["--accept=changed-results:kv"])
+        .ok()
+        .await
+        .json();
+    assert_eq!(reason(&planned, "kv", "results"), "no_equivalent");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn definitions_that_affect_writes_are_one_decision() {
+    let source = "CREATE TABLE t (id int PRIMARY KEY, n int, sum bigint AS (crc32(n)) STORED,
+            version varchar(99) DEFAULT @@version);
+        CREATE TRIGGER pay BEFORE INSERT ON t FOR EACH ROW SET NEW.n = 1;
+        CREATE VIEW small AS SELECT id, n FROM t WHERE n < 9 WITH CHECK OPTION;
+        CREATE FUNCTION one() RETURNS int DETERMINISTIC RETURN 1";
+    let job = Migration::new((Kind::Mariadb, source), (Kind::Postgres, "")).await;
+    let refused = job.run("clone", &[]).await;
+    assert_eq!(refused.code, 8, "{refused}");
+    for name in ["pay", "small", "t.sum", "t.version"] {
+        let flag = format!("changed-results:{name}");
+        assert!(refused.stderr.contains(&flag), "{flag}: {refused}");
+    }
+    assert!(!refused.stderr.contains("changed-results:one"), "{refused}");
+    assert_true(&job.target, &["to_regclass('t') IS NULL"]).await;
+
+    let report = job.assess(&[]).await;
+    let decisions = report["data"]["decisions"].as_array().expect("a list");
+    let blocking = decisions.iter().filter(|it| it["severity"] == "blocking");
+    let codes = Vec::from_iter(blocking.filter_map(|it| it["code"].as_str()));
+    assert_eq!(codes, ["changed-results"], "{report}");
+    job.enable_choices();
+    job.run_job("clone", &[]).await.expect_ok();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_trigger_that_appears_during_cdc_needs_acceptance() {
+    let job = Migration::new((Kind::Mariadb, TABLE), (Kind::Postgres, "")).await;
+    let (source, target) = (&job.source, &job.target);
+    job.env.follow_until_synced(source, target, &[]).await;
+    let trigger = "CREATE TRIGGER shift BEFORE INSERT ON t FOR EACH ROW SET NEW.id = NEW.id + 1";
+    source.exec(&[trigger]).await;
+    let complete = || job.env.follow(source, target, &["--complete"]);
+    let (refused, accept) = (complete().run().await, "changed-results:shift");
+    assert!(
+        refused.code == 8 && refused.stderr.contains(accept),
+        "{refused}"
+    );
+    complete().args(&["--accept", accept]).ok().await;
 }

@@ -215,11 +215,12 @@ async fn from_mariadb_to_mariadb_and_sqlite() {
     )
     .await;
     let file = lab.database(Kind::Sqlite, "tgt").await;
-    let as_text = [
+    let flags = [
+        "--accept=changed-results:seal.gross",
         "--cast=bigint*unsigned=DECIMAL_TEXT(20,0)",
         "--cast=decimal(20,6)=DECIMAL_TEXT(20,6)",
     ];
-    lab.copy(&source, &file, &as_text).await;
+    lab.copy(&source, &file, &flags).await;
     let numbers = "SELECT count(*) = 2 FROM seal WHERE parent + 0 > 9 AND price + 0 > 9.5";
     assert_all_true(&file, &[numbers]).await;
     let back = lab.database(Kind::Mariadb, "back").await;

@@ -127,7 +127,13 @@ async fn text_above_max_allowed_packet_arrives_or_fails() {
         )
         .await;
     let target = lab.database(Kind::Sqlite, "overflowed").await;
-    let args = ["clone", &source, &target.url, "--no-replay"];
+    let args = [
+        "clone",
+        &source,
+        &target.url,
+        "--no-replay",
+        "--accept=changed-results:doc.digits",
+    ];
     assert_fails(
         &command(&lab.dir, "overflowed", &args).run().await,
         "ST4002",

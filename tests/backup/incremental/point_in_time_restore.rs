@@ -147,7 +147,8 @@ async fn restore_to_another_engine_reports_inexact_generated_values() {
 
     let target = chain.lab.database(Kind::Sqlite, "moment").await;
     let command = restore(&chain.lab, &chain.archive, &target, &time);
-    let report = command.args(&["-o", "json"]).ok().await.json();
+    let accept = "--accept=changed-results:note.digest";
+    let report = command.args(&["-o", "json", accept]).ok().await.json();
     assert_eq!(report["tables"][0]["uncompared_columns"], json!(["digest"]));
     assert!(
         report["notes"]
@@ -161,7 +162,7 @@ async fn restore_to_another_engine_reports_inexact_generated_values() {
 
     // At the end of a backup, every value is exact.
     let end = chain.lab.database(Kind::Sqlite, "end").await;
-    chain.lab.copy(&chain.archive, &end, &[]).await;
+    chain.lab.copy(&chain.archive, &end, &[accept]).await;
     row_diff::assert_same(&chain.source, &end, &[]).await;
     chain.source.exec(DROP_SLOTS_AND_PUBLICATIONS).await;
 }

@@ -108,7 +108,11 @@ async fn column_generated_from_toast_is_correct_in_a_copy() {
     let urls = [fixture.source.url.as_str(), fixture.target.url.as_str()];
     let clone = Sterna::new(dir.path(), &["clone", urls[0], urls[1], "-t", "note"])
         .args(&["--state-dir", &dir.file("made"), "--progress", "none"])
-        .args(&["--partition-size", "1MiB"]);
+        .args(&[
+            "--partition-size",
+            "1MiB",
+            "--accept=changed-results:note.*",
+        ]);
     clone.ok().await;
     assert_generated_values(&fixture.target).await;
     writer.await.expect("the writer finishes");
@@ -117,7 +121,9 @@ async fn column_generated_from_toast_is_correct_in_a_copy() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn column_generated_from_toast_is_correct_during_cdc() {
-    let setup = CdcSetup::new(ENGINE, Engine::Mariadb).setup_sql(note_table);
+    let setup = CdcSetup::new(ENGINE, Engine::Mariadb)
+        .options("accept = ['changed-results:note.*']")
+        .setup_sql(note_table);
     let mut fixture = setup
         .build()
         .await

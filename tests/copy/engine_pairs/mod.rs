@@ -52,7 +52,9 @@ async fn there_and_back(a: Kind, b: Kind) {
         Sqlite if a.is_mysql() => &["--accept=omitted-integrity:on *"],
         _ => &[],
     };
-    lab.copy(&middle, &end, lost).await;
+    // The triggers that replaced ON UPDATE clauses are not translated back.
+    let triggers = "--accept=changed-results:on_update_by_sterna_*";
+    lab.copy(&middle, &end, &[lost, &[triggers]].concat()).await;
     for at in [&start, &middle, &end] {
         let title = format!("{a:?}, {b:?} and back, in {}", at.name);
         assert_steps(sakila_fixture::QUERIES, at, &title).await;

@@ -76,6 +76,7 @@ async fn assert_plans_handle_objects(env: &TestEnv, source: &Database, objects: 
                 "--accept=omitted-integrity:k_own_check *",
                 "--accept=omitted-integrity:k_exclusion *",
                 "--accept=omitted-integrity:k_partial *",
+                "--accept=changed-results:*",
             ]);
         }
         match (source.kind, kind) {

@@ -25,6 +25,7 @@ async fn one_harmless_file_has_every_omitted_definition() {
     source.script(SCHEMA).await;
     let planned = env.dir.file("planned.sql");
     let accept = "--accept=omitted-integrity:t_a_check on t";
+    let writes = "--accept=changed-results:t.[ag]";
     Sterna::new(
         env.dir.path(),
         &[
@@ -34,11 +35,12 @@ async fn one_harmless_file_has_every_omitted_definition() {
             "--not-migrated",
             &planned,
             accept,
+            writes,
         ],
     )
     .ok()
     .await;
-    let report = copy(&env, &source, &target, &[accept]).await;
+    let report = copy(&env, &source, &target, &[accept, writes]).await;
     let text = read_lossy(
         report["report"]["not_migrated_file"]
             .as_str()
@@ -68,6 +70,7 @@ async fn one_harmless_file_has_every_omitted_definition() {
         "--not-migrated",
         &planned,
         accept,
+        writes,
     ];
     assert_eq!(
         copy(&env, &source, &target, &again).await["report"]["not_migrated_file"],

@@ -29,7 +29,8 @@ pub(crate) fn omitted_definitions(plan: &Plan) -> BTreeSet<String> {
             // The check `omissions` reports privileges and schemas, which never cross engines.
             reason != Reason::NotRequested
                 && !["privileges", "schema"].contains(&item.kind.as_str())
-                && matches!(consequence, Consequence::Integrity | Consequence::Behavior)
+                && (matches!(consequence, Consequence::Integrity | Consequence::Behavior)
+                    || item.affects_writes())
         }
         _ => false,
     };

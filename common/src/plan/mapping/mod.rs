@@ -28,7 +28,7 @@ pub use self::column_fidelity::refresh_accepted_losses;
 pub(crate) use self::conversions::{choose_converter, converted_default, is_duration};
 pub use self::conversions::{has_unknown_encoding, needs_time_zone};
 pub(crate) use self::existing_tables::find_existing_table;
-use super::data_loss::ColumnVerdict;
+use super::data_loss::{ColumnVerdict, Loss};
 use super::loss_acceptance::LossAcceptance;
 use super::naming;
 use crate::base::error_code::{Code, Failure};
@@ -132,10 +132,7 @@ pub(super) fn map_planned_tables(
             origin,
         };
         let columns = pair.verdicts(&mut matcher, &mut mapping);
-        if !onto {
-            let names = conversions::convert_defaults(context.from, from, to, &columns).into_iter();
-            converted.extend(names.map(|name| format!("{}.{name}", from.full_name())));
-        }
+        converted.extend(settle_defaults(&context, from, to, &columns));
         // An implied loss may affect no value, so it cannot conflict with an existing column.
         if !(onto && has_implied_losses) {
             allow_nulls_for_losses(to, &columns, &context, &mut mapping);
@@ -292,7 +289,37 @@ fn report_engine_features(
     }
 }
 
-/// Withdraws the reports of defaults that were not valid for the target before their conversion.
+/// Converts the defaults of a new table. Returns the full names of the columns whose default was
+/// converted, is a zero date whose loss is accepted, or is the existing table's own.
+fn settle_defaults(
+    context: &MappingContext<'_>,
+    source: &TableSchema,
+    target: &mut TableSchema,
+    verdicts: &[ColumnVerdict],
+) -> Vec<String> {
+    let mut names: Vec<String> = if context.onto {
+        let pairs = source.columns.iter().zip(&target.columns);
+        let defaulted = pairs.filter(|(_, own)| own.default.is_some());
+        defaulted.map(|(column, _)| column.name.clone()).collect()
+    } else {
+        conversions::convert_defaults(context.from, source, target, verdicts)
+    };
+    for verdict in verdicts {
+        let default = source
+            .column(&verdict.column)
+            .and_then(|column| column.default.as_ref());
+        let mut losses = verdict.losses.iter();
+        if matches!(default, Some(ColumnDefault::Literal(text)) if text.starts_with("0000-00-00"))
+            && losses.any(|loss| loss.accepted && loss.loss == Loss::ZeroDate)
+        {
+            names.push(verdict.column.clone());
+        }
+    }
+    let table = source.full_name();
+    Vec::from_iter(names.iter().map(|name| format!("{table}.{name}")))
+}
+
+/// Withdraws the reports of the defaults that [`settle_defaults`] has returned.
 fn withdraw_omitted_defaults(columns: &BTreeSet<String>, mapping: &mut MappingDiagnostics) {
     let is_converted = |it: &mut Omission| it.kind == "default" && columns.contains(&it.name);
     let withdrawn = mapping.omissions.extract_if(.., is_converted);

@@ -2,12 +2,33 @@
 
 use std::collections::BTreeSet;
 
-use super::unsupported_kind_reason;
+use super::{on_update, unsupported_kind_reason};
 use crate::plan::Plan;
-use crate::schema::inventory::{Disposition, Inventory, Item, Notes, Reason};
+use crate::schema::inventory::{Consequence, Disposition, Inventory, Item, Notes, Reason};
 use crate::schema::ported_object::PortState;
 use crate::schema::{Omission, SchemaObject};
 use crate::spec::job::JobSpec;
+use crate::sql::translate::has_check_option;
+
+const CHECK_OPTION_KIND: &str = "check option of";
+/// The kinds of definitions that decide what a write stores.
+const WRITING_KINDS: [&str; 8] = [
+    "trigger",
+    "rule",
+    "default",
+    "auto-increment",
+    "generated column",
+    "conflict clauses of",
+    on_update::KIND,
+    CHECK_OPTION_KIND,
+];
+
+impl Item {
+    /// Returns whether writes store other values without this definition.
+    pub(crate) fn affects_writes(&self) -> bool {
+        WRITING_KINDS.contains(&self.kind.as_str())
+    }
+}
 
 impl Plan {
     /// Returns what the plan migrates, excludes and omits. The plan of a worker lacks most items.
@@ -18,11 +39,55 @@ impl Plan {
             // An object that appeared during CDC is planned until the job tries to create it.
             let is_omitted = object.state == PortState::Omitted
                 || unsupported_kind_reason(self, source).is_some();
-            let item = Item::omitted_definition(&source.kind, &source.name, Reason::NoEquivalent);
+            // A table that the job does not create has the user's definition, or an earlier job's.
+            let is_adopted =
+                source.kind == on_update::KIND && (source.optional || !self.strategy.ports_objects);
+            let item = Item::omitted_definition(&source.kind, &source.name, Reason::NoEquivalent)
+                .implied_if(is_adopted);
             is_omitted.then(|| item.with_note(object.note().unwrap_or_default()))
         });
         inventory.withdraw(ported.chain(self.omissions.iter().map(Omission::to_item)));
+        self.classify_writes(&mut inventory);
         inventory
+    }
+
+    /// Between engines, an omitted definition that affects writes changes results.
+    fn classify_writes(&self, inventory: &mut Inventory) {
+        if self.source.engine == self.target.engine || !self.strategy.gates_every_harm {
+            return;
+        }
+        for item in &mut inventory.items {
+            if item.affects_writes()
+                && let Disposition::Omitted {
+                    reason,
+                    consequence,
+                } = &mut item.disposition
+                && *consequence == Consequence::Behavior
+                && *reason != Reason::NotInBackup
+            {
+                *consequence = Consequence::Results;
+            }
+        }
+    }
+
+    /// Lists the `WITH CHECK OPTION` of each view among `objects` that is translated without it.
+    pub(super) fn lost_check_options(&self, spec: &JobSpec, objects: &[SchemaObject]) -> Vec<Item> {
+        let engine = self.source.engine;
+        let is_omitted = |view: &SchemaObject| {
+            let mut ported = self.ported.iter();
+            ported.any(|known| known.state == PortState::Omitted && known.source == *view)
+        };
+        let views = objects.iter().filter(|object| {
+            let mut statements = object.statements.iter();
+            engine != self.target.engine
+                && object.kind == "view"
+                && statements.any(|sql| has_check_option(sql, engine))
+                && spec.excluding(object).is_none()
+                && !is_omitted(object)
+        });
+        Vec::from_iter(views.map(|view| {
+            Item::omitted_definition(CHECK_OPTION_KIND, &view.name, Reason::Unsupported)
+        }))
     }
 
     /// Lists those of the source's current `objects` that are new and cannot be ported.
@@ -38,6 +103,8 @@ impl Plan {
         inventory.extend(
             new.map(|it| Item::omitted_definition(&it.kind, &it.name, Reason::NoEquivalent)),
         );
+        inventory.extend(self.lost_check_options(spec, objects));
+        self.classify_writes(&mut inventory);
         inventory
     }
 

@@ -117,7 +117,8 @@ pub(super) fn plan_objects(
         omitted.extend(reason.map(|reason| ObjectStatus::omitted(&step.object.source, reason)));
     }
     record_states(plan, omitted);
-    plan.withdraw_items(items);
+    let check_options = plan.lost_check_options(spec, objects);
+    plan.withdraw_items(items.into_iter().chain(check_options));
     let created = plan.tables.iter().filter(|table| !exists(&table.target));
     let engine = plan.source.engine;
     plan.omissions

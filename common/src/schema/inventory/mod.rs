@@ -95,7 +95,7 @@ pub enum Consequence {
     Integrity,
     /// Equal values: the target stores or returns others, or acts on another database.
     Results,
-    /// Something that applications use: a view, routine, trigger, default, setting or privilege.
+    /// Something that applications use, such as a view, routine, setting or privilege.
     Behavior,
     /// An index, statistics or a storage option.
     Performance,

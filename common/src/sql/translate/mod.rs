@@ -139,6 +139,11 @@ impl TranslatedView {
     }
 }
 
+/// Returns whether `sql` creates a view with a CHECK OPTION, which a translation leaves out.
+pub(crate) fn has_check_option(sql: &str, engine: Engine) -> bool {
+    parse::view(sql, engine).is_ok_and(|view| view.has_check_option)
+}
+
 #[derive(Clone, Copy, Debug)]
 pub struct Translator<'a> {
     from: Server<'a>,
@@ -161,9 +166,6 @@ impl<'a> Translator<'a> {
         let mut context = Context::new(*self, create_view, relations, None);
         // Where a database has schemas, the catalog qualifies all names outside the default one.
         context.schema = schema.filter(|_| !self.from.engine.facts().has_schemas);
-        if view.has_check_option {
-            context.caveat("its CHECK OPTION is not migrated");
-        }
         let mut body = context.query(&view.query)?;
         body.rename(view.columns)?;
         let (source_columns, target_columns) = context.view_columns(&mut body.outputs)?;
