@@ -15,7 +15,7 @@ mod recorded_frameworks;
 mod within_one_engine;
 
 use Kind::{Mariadb, Mysql9, Postgres, Sqlite};
-use test_support::test_env::{Database, Kind, TestEnv};
+use test_support::test_env::{ACCEPT_CASE, Database, Kind, TestEnv};
 
 use self::app_session::{AppSession, StatementOutcome};
 
@@ -120,7 +120,12 @@ async fn moves(from: Kind, targets: &[Kind]) {
     for &to in targets {
         let title = format!("{from:?} to {to:?}");
         let created = lab.database(to, "made").await;
-        let args = [cast_args(from, to), lost_constraint_args(from)].concat();
+        let args = [
+            cast_args(from, to),
+            lost_constraint_args(from),
+            &[ACCEPT_CASE],
+        ]
+        .concat();
         lab.copy(&source, &created, &args).await;
         let created_title = format!("{title}, tables made");
         recorded_frameworks::assert_recorded_steps(
@@ -134,7 +139,7 @@ async fn moves(from: Kind, targets: &[Kind]) {
         }
         let own = create_app_database(&lab, to, "own").await;
         let args = [
-            &["--target-mode", "truncate"],
+            &["--target-mode", "truncate", ACCEPT_CASE],
             accept_args(from),
             lost_constraint_args(from),
         ];

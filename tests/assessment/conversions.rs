@@ -1,5 +1,6 @@
 //! Built-in conversions in the copy, verification, CDC and reverse replication.
 
+use test_support::test_env::ACCEPT_CASE;
 use test_support::test_env::Kind::{Mariadb, Postgres, Sqlite};
 use test_support::test_env::shared_postgres;
 
@@ -419,7 +420,7 @@ async fn characters_with_two_codes_are_converted_outside_keys() {
         let source = job.env.database(Mariadb, "refused").await;
         source.script(&script).await;
         let target = job.env.database(Postgres, "refused_copy").await;
-        let refused = job.env.clone(&source, &target, &[]).run().await;
+        let refused = job.env.clone(&source, &target, &[ACCEPT_CASE]).run().await;
         assert!(
             refused.code != 0 && refused.stderr.contains("ST4002"),
             "{refused}"

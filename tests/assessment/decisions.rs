@@ -1,6 +1,7 @@
 //! The assessment asks once per kind, and activates what preserves the application's behavior.
 
 use serde_json::Value;
+use test_support::test_env::ACCEPT_CASE;
 use test_support::test_env::Kind::{Mariadb, Postgres, Sqlite};
 
 use super::fixture::{Migration, assert_true};
@@ -33,7 +34,8 @@ async fn written_job_preserves_behavior_and_a_plain_clone_warns() {
     let job = Migration::new((Mariadb, source), (Postgres, "")).await;
     let accept = "--accept=changed-results:t.sum";
     let report = job.assess(&["--partition-size", "64KiB", accept]).await;
-    assert_eq!(report["exit_code"], 0);
+    // Without the job file's fix, the unique key would need acceptance.
+    assert_eq!(report["exit_code"], 8);
     assert_eq!(
         decisions(&report),
         [
@@ -55,7 +57,7 @@ async fn written_job_preserves_behavior_and_a_plain_clone_warns() {
     .await;
 
     let plain = job
-        .run("clone", &["--target-mode", "recreate", accept])
+        .run("clone", &["--target-mode", "recreate", accept, ACCEPT_CASE])
         .await;
     assert!(
         plain.code == 0 && plain.stderr.contains("--write-job"),
@@ -112,7 +114,7 @@ async fn settings_with_a_drawback_are_choices() {
         INSERT INTO t VALUES ('t', 'É', char(97, 0), char(0)), ('f', 'é', '', '');
         CREATE TABLE u (day DATE, ok BOOLEAN); INSERT INTO u VALUES ('2024-01-01', 1), ('', 2)";
     let job = Migration::new((Sqlite, source), (Postgres, "")).await;
-    let report = job.assess(&[]).await;
+    let report = job.assess(&[ACCEPT_CASE]).await;
     assert_eq!(
         decisions(&report),
         [

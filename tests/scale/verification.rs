@@ -4,7 +4,7 @@ use serde_json::Value;
 use test_support::processes::fault_hold::FaultHold;
 use test_support::processes::sterna_command::{self, CommandOutput, Sterna, TestDir, short_wait};
 use test_support::servers::postgres::PgServer;
-use test_support::test_env::{Database, Kind, TestEnv};
+use test_support::test_env::{ACCEPT_CASE, Database, Kind, TestEnv};
 use test_support::traffic::TrafficProxy;
 use test_support::wait::until;
 
@@ -132,7 +132,8 @@ async fn assert_split_and_repaired(from: Kind, to: Kind, in_key_ranges: &[&str])
         lab.database(to, "parts_copy").await,
     );
     let tables = create_keyed_tables(&source).await;
-    lab.copy(&source, &target, &["--no-governor"]).await;
+    lab.copy(&source, &target, &["--no-governor", ACCEPT_CASE])
+        .await;
     for table in tables {
         let delete = format!("DELETE FROM {table} WHERE n % 100 = 1");
         target

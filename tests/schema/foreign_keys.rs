@@ -4,7 +4,7 @@ use test_support::accounts::use_superuser;
 use test_support::oracle::row_diff;
 use test_support::processes::fault_hold::FaultHold;
 use test_support::processes::sterna_command::{Sterna, TestDir, clone, short_wait};
-use test_support::test_env::{Database, Kind, TestEnv};
+use test_support::test_env::{ACCEPT_CASE, Database, Kind, TestEnv};
 use test_support::wait::until;
 
 use crate::cutover::fixture::CutoverFixture;
@@ -171,7 +171,7 @@ async fn existing_keys_are_validated_after_the_load() {
 
 /// Asserts that a copy into existing tables and a separate verification report the same violation.
 async fn assert_reported(env: &TestEnv, args: &[&str], code: i32, named: &str) {
-    let copy = clone(&env.dir, args[0], args[1]).args(&["--target-mode", "truncate"]);
+    let copy = clone(&env.dir, args[0], args[1]).args(&["--target-mode", "truncate", ACCEPT_CASE]);
     let verify = Sterna::new(env.dir.path(), &["verify", args[0], args[1], "--rows-only"]);
     for command in [copy, verify] {
         let ended = command.args(&args[2..]).run().await;

@@ -3,7 +3,7 @@
 //! at its end.
 
 use test_support::processes::sterna_command::Sterna;
-use test_support::test_env::{Database, Kind, TestEnv};
+use test_support::test_env::{ACCEPT_CASE, Database, Kind, TestEnv};
 
 /// Returns 20 column definitions (`c1 int, c2 int, …`) and the list of their names.
 fn many_columns() -> (String, String) {
@@ -19,6 +19,7 @@ async fn copy_with_notes(lab: &TestEnv, source: &Database, to: Kind, notes: &[&s
         "--accept=omitted-integrity:*",
         "--accept=changed-results:group*",
         "--accept=changed-results:t.id",
+        ACCEPT_CASE,
     ];
     let plan = sterna("plan")
         .args(&["-o", "json"])
@@ -66,7 +67,11 @@ async fn values_too_long_for_an_index_are_reported_before_the_copy() {
             .await;
         let output = async |verb| {
             let command = Sterna::new(lab.dir.path(), &[verb, &source.url, &target.url]);
-            command.args(&["-o", "json"]).run().await.stdout
+            command
+                .args(&["-o", "json", ACCEPT_CASE])
+                .run()
+                .await
+                .stdout
         };
         assert!(!output("plan").await.contains("may be too long"));
         let insert = format!("INSERT INTO page VALUES (2, {long}, 'short')");
@@ -84,7 +89,14 @@ async fn values_too_long_for_an_index_are_reported_before_the_copy() {
         let clone = || {
             Sterna::new(
                 lab.dir.path(),
-                &["clone", &source.url, &target.url, "--state-dir", &state],
+                &[
+                    "clone",
+                    &source.url,
+                    &target.url,
+                    "--state-dir",
+                    &state,
+                    ACCEPT_CASE,
+                ],
             )
         };
         let stopped = clone().run().await;

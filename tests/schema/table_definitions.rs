@@ -2,7 +2,7 @@
 //! and behave the same on the target engine. Anything omitted is reported.
 
 use test_support::processes::sterna_command::{Sterna, clone};
-use test_support::test_env::{Database, Kind, TestEnv};
+use test_support::test_env::{ACCEPT_CASE, Database, Kind, TestEnv};
 
 /// Asserts that each query returns true on the target.
 async fn assert_all_true(target: &Database, questions: &[&str]) {
@@ -178,6 +178,7 @@ async fn from_mariadb_to_postgres() {
         "zero-date:post.at",
         "--cast",
         "tinyint(1)=boolean",
+        ACCEPT_CASE,
     ];
     lab.copy(&source, &target, &accepted).await;
     target.exec(&["INSERT INTO post (id) VALUES (2)"]).await;

@@ -1,9 +1,10 @@
 //! The setting `case_insensitive` holds in the copy, CDC, schema changes and failback.
 
 use test_support::processes::sterna_command::{Sterna, TestDir, short_wait};
-use test_support::test_env::{Database, Kind, TestEnv};
+use test_support::test_env::{ACCEPT_CASE, Database, Kind, TestEnv};
 use test_support::wait::until;
 
+use crate::assessment::fixture::{Migration, TRUNCATE};
 use crate::cutover::engine_pairs::DatabasePair;
 use crate::cutover::fixture::CutoverFixture;
 use crate::faults::fixture::server_control::query_strings;
@@ -114,4 +115,59 @@ async fn sqlite_keys_use_an_extension_in_another_schema() {
         ("DELETE FROM member", "foreign_key_violation"),
     ];
     assert_rejected(&target, &rejected).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_that_ignores_case_on_one_side_is_refused_until_accepted() {
+    let table =
+        |email: &str| format!("CREATE TABLE member (id int PRIMARY KEY, email {email} UNIQUE)");
+    let (plain, nocase) = (table("varchar(50)"), table("text COLLATE NOCASE"));
+    let citext = format!("CREATE EXTENSION citext; {}", table("citext"));
+    let (plain, nocase, citext) = (plain.as_str(), nocase.as_str(), citext.as_str());
+    for (source, target, remedy) in [
+        (
+            (Kind::Mariadb, plain),
+            (Kind::Postgres, ""),
+            "--case-insensitive citext",
+        ),
+        ((Kind::Mariadb, plain), (Kind::Sqlite, ""), "collation"),
+        ((Kind::Sqlite, nocase), (Kind::Mariadb, ""), "collation"),
+        (
+            (Kind::Postgres, citext),
+            (Kind::Mariadb, ""),
+            "--case-insensitive citext",
+        ),
+        ((Kind::Postgres, plain), (Kind::Mariadb, plain), "collation"),
+        ((Kind::Postgres, plain), (Kind::Sqlite, nocase), "collation"),
+    ] {
+        let job = Migration::new(source, target).await;
+        let mode: &[&str] = if target.1.is_empty() { &[] } else { &TRUNCATE };
+        let clone = || job.env.clone(&job.source, &job.target, mode);
+        let refused = clone().run().await;
+        for word in [
+            "ST2011",
+            "member.email",
+            remedy,
+            "changed-results:case-sensitivity",
+        ] {
+            assert!(refused.stderr.contains(word), "{word}: {refused}");
+        }
+        clone().args(&[ACCEPT_CASE]).ok().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn preserved_keys_and_other_columns_need_no_acceptance() {
+    let source = "CREATE TABLE member (email varchar(50) PRIMARY KEY);
+        CREATE TABLE note (id int PRIMARY KEY, body text)";
+    let job = Migration::new((Kind::Mariadb, source), (Kind::Postgres, "")).await;
+    for (args, is_listed) in [
+        (&["-t", "note"][..], true),
+        (&["-t", "member", SETTING][..], false),
+    ] {
+        let clone = job.env.clone(&job.source, &job.target, args);
+        let report = clone.args(&["-o", "json"]).ok().await.json();
+        let items = report["inventory"]["items"].to_string();
+        assert_eq!(items.contains("case-sensitivity"), is_listed, "{report}");
+    }
 }

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::behavior::definitions::{self, omitted_definitions};
+use super::behavior::definitions::{self, omitted_definitions, unaccepted_omissions};
 use super::behavior::server_zones::ServerZones;
 use super::behavior::{column_decisions, own_schema};
 use super::decision::{Decision, JobSetting, list_names};
@@ -86,12 +86,11 @@ pub fn make_decisions(
     let mut decisions = group_findings(&spec, &plan, findings);
     // The check `omissions` reports why a job cannot be planned with its schema objects.
     let mut job = Proposal::new(catalog, spec.clone()).unwrap_or(Proposal { spec, plan });
-    decisions.extend(definitions::unaccepted_omissions(
-        &job.spec, &job.plan, zones,
-    ));
     if job.spec.target.is_archive() {
+        decisions.extend(unaccepted_omissions(&job.spec, &job.plan, zones));
         return decisions;
     }
+    let omissions_position = decisions.len();
     // The job cannot run without the required choices, so later decisions assume them.
     for decision in &mut decisions {
         if let Some((trial, _)) = job.try_decision(catalog, decision)
@@ -108,6 +107,9 @@ pub fn make_decisions(
         }
         decisions.push(decision);
     }
+    // A fix, such as a case-insensitive type, can make an acceptance unnecessary.
+    let omissions = unaccepted_omissions(&job.spec, &job.plan, zones);
+    decisions.splice(omissions_position..omissions_position, omissions);
     decisions.extend(definitions::remaining_differences(&job.spec, &job.plan));
     decisions.extend(own_schema::advise(&job.spec, &job.plan));
     decisions

@@ -5,7 +5,7 @@ use mysql_async::prelude::Queryable;
 use test_support::oracle::row_diff;
 use test_support::processes::fault_hold::FaultHold;
 use test_support::processes::sterna_command::{CommandOutput, Sterna, short_wait};
-use test_support::test_env::{Database, Kind, TestEnv, connect_mysql};
+use test_support::test_env::{ACCEPT_CASE, Database, Kind, TestEnv, connect_mysql};
 
 /// A schema with cascade chains, a tree, two paths to one table, keys that include the parent's
 /// key, a text key, a table without a key, and an ON UPDATE timestamp.
@@ -67,13 +67,23 @@ impl ForumFixture {
     }
 
     async fn follow_a_while(&self) {
+        self.follow_with(&[]).await;
+    }
+
+    async fn follow_with(&self, args: &[&str]) {
         let (source, target) = (&self.source, &self.target);
-        self.lab.follow_until_synced(source, target, &[]).await;
+        let args = [args, &[ACCEPT_CASE]].concat();
+        self.lab.follow_until_synced(source, target, &args).await;
+    }
+
+    fn copy(&self, args: &[&str]) -> Sterna {
+        let job = self.lab.clone(&self.source, &self.target, args);
+        job.args(&[ACCEPT_CASE])
     }
 
     fn complete(&self, args: &[&str]) -> Sterna {
         let job = self.lab.follow(&self.source, &self.target, args);
-        job.args(&["--complete"])
+        job.args(&["--complete", ACCEPT_CASE])
     }
 
     /// Pauses the job at a fault point, runs `statements` on the source, and lets the job finish.
@@ -157,9 +167,7 @@ async fn cascades_replicate_to_sqlite() {
 async fn cascades_during_the_bulk_copy() {
     for to in [Kind::Mariadb, Kind::Postgres, Kind::Sqlite] {
         let forum = ForumFixture::new(to).await;
-        let job = forum
-            .lab
-            .clone(&forum.source, &forum.target, &["--slots", "3"]);
+        let job = forum.copy(&["--slots", "3"]);
         let ended = forum
             .run_with_changes(job, "worker-before-prepare", CHANGES)
             .await;
@@ -173,9 +181,7 @@ async fn cascades_during_the_bulk_copy() {
 async fn parents_swap_keys_before_children_are_read() {
     for to in [Kind::Mariadb, Kind::Postgres] {
         let forum = ForumFixture::new(to).await;
-        let job = forum
-            .lab
-            .clone(&forum.source, &forum.target, &["-t", "{member,post,visit}"]);
+        let job = forum.copy(&["-t", "{member,post,visit}"]);
         let exchange = [
             "UPDATE member SET id = -1, name = 'none' WHERE id = 9",
             "UPDATE member SET id = 9, name = 'm9' WHERE id = 12",
@@ -211,7 +217,7 @@ async fn cascade_moves_children_between_partitions() {
         "--workers",
         "1",
     ];
-    let job = forum.lab.clone(&forum.source, &forum.target, &args);
+    let job = forum.copy(&args);
     let moves = [
         "UPDATE post SET id = 1000 + id WHERE id % 10 = 0",
         "UPDATE post SET id = -id WHERE id % 10 = 1",
@@ -269,10 +275,7 @@ async fn cascades_from_an_excluded_parent_are_synced() {
         .run()
         .await;
     assert!(checked.stdout.contains("deferred-tables"), "{checked}");
-    forum
-        .lab
-        .follow_until_synced(source, target, &options)
-        .await;
+    forum.follow_with(&options).await;
     source.exec(CHANGES).await;
     // The sync after the conflict on post 5 deletes most rows.
     source
@@ -344,7 +347,14 @@ async fn unsupported_cascades_are_rejected_before_copying() {
         .run()
         .await;
     assert!(refused.stderr.contains("ST2012"), "{refused}");
-    let plan = ["plan", &forum.source.url, &forum.target.url, "-x", "tag"];
+    let plan = [
+        "plan",
+        &forum.source.url,
+        &forum.target.url,
+        "-x",
+        "tag",
+        ACCEPT_CASE,
+    ];
     let planned = Sterna::new(forum.lab.dir.path(), &plan).ok().await;
     assert!(
         planned.stdout.contains("omits cascades to vote"),
@@ -366,10 +376,7 @@ async fn children_of_keys_that_cannot_be_reproduced_are_deferred() {
     ]).await;
     let rules = "table=[{ name = 'member', filter = 'id > 0' }, { name = 'node', computed = [{ name = 'twice', type = 'bigint', expression = 'id * 2' }] }]";
     let options = ["--set", rules];
-    forum
-        .lab
-        .follow_until_synced(source, target, &options)
-        .await;
+    forum.follow_with(&options).await;
     source
         .exec(&["rate", "step", "node"].map(|table| format!("DELETE FROM {table} WHERE id < 2")))
         .await;
@@ -391,17 +398,11 @@ async fn text_keys_that_differ_in_case_receive_their_cascades() {
     let forum = ForumFixture::new(Kind::Postgres).await;
     let (source, target, options) = (&forum.source, &forum.target, ["--verify", "none"]);
     source.exec(&["INSERT INTO visit VALUES ('M2', 7)"]).await;
-    forum
-        .lab
-        .follow_until_synced(source, target, &options)
-        .await;
+    forum.follow_with(&options).await;
     source
         .exec(&["INSERT INTO vote VALUES (1, 'A', 7), (3, 'A', 7)"])
         .await;
-    forum
-        .lab
-        .follow_until_synced(source, target, &options)
-        .await;
+    forum.follow_with(&options).await;
     source.exec(&CHANGES[..1]).await;
     forum
         .assert_same(&forum.complete(&options).run().await)
@@ -414,9 +415,7 @@ async fn text_keys_that_differ_in_case_receive_their_cascades() {
 #[tokio::test(flavor = "multi_thread")]
 async fn grandchildren_of_a_reused_key_need_no_verification() {
     let forum = ForumFixture::new(Kind::Postgres).await;
-    let job = forum
-        .lab
-        .clone(&forum.source, &forum.target, &["--verify", "none"]);
+    let job = forum.copy(&["--verify", "none"]);
     let reuse = [
         "DELETE FROM member WHERE id = 2",
         "INSERT INTO post (id, author) VALUES (1, 9)",

@@ -8,7 +8,7 @@ pub(crate) mod sakila_fixture;
 
 use Kind::{Mariadb, Mysql9, Postgres, Sqlite};
 use test_support::oracle::row_diff::{self, CompareMode};
-use test_support::test_env::{Kind, TestEnv};
+use test_support::test_env::{ACCEPT_CASE, Kind, TestEnv};
 
 use crate::apps::assert_steps;
 use crate::verify::assertions;
@@ -40,7 +40,8 @@ async fn there_and_back(a: Kind, b: Kind) {
         }
         _ => &[],
     };
-    lab.copy(&start, &middle, order).await;
+    lab.copy(&start, &middle, &[order, &[ACCEPT_CASE]].concat())
+        .await;
     // For the other target engines, the edge-case tests run `sterna verify` on more varied data.
     if b == Mysql9 {
         assertions::assert_verifies_equal(&lab, &start, &middle, &[]).await;

@@ -87,8 +87,13 @@ impl Bank {
             ),
             Kind::Sqlite => "PRAGMA journal_mode = WAL".to_owned(),
         };
+        let exact = if self.db.kind.is_mysql() {
+            "BINARY"
+        } else {
+            ""
+        };
         self.db.exec(&[
-            "CREATE TABLE account (id integer PRIMARY KEY, balance integer NOT NULL, owner varchar(100) UNIQUE)",
+            &format!("CREATE TABLE account (id integer PRIMARY KEY, balance integer NOT NULL, owner varchar(100) {exact} UNIQUE)"),
             "CREATE TABLE entry (account integer NOT NULL, amount integer NOT NULL)",
             &format!("INSERT INTO account VALUES {}", rows.join(", ")),
             &setup,

@@ -9,7 +9,7 @@ use crate::assessment::finding::Severity;
 use crate::engine::type_name_parser::parse_canonical_type;
 use crate::engine::value_storage::SpecialType;
 use crate::plan::Plan;
-use crate::plan::mapping::case_insensitive::{REMAINING_DIFFERENCES, lost_columns};
+use crate::plan::mapping::case_insensitive::{ITEM_NAME, REMAINING_DIFFERENCES, lost_columns};
 use crate::plan::mapping::{find_origin, find_source_cast, find_time_zone, needs_time_zone};
 use crate::row::conversion::Zone;
 use crate::schema::CanonicalType as T;
@@ -115,7 +115,7 @@ pub(crate) fn letter_case(spec: &JobSpec, plan: &Plan, scanned: &Scanned) -> Opt
     let settings = vec![JobSetting::CaseInsensitive(to.to_owned())];
     let advice = format!(
         "they become {to}; {REMAINING_DIFFERENCES}; omit this if the application inspects its \
-         column types, as Gitea does"
+         column types, as Gitea does; unique keys then need the acceptance changed-results:{ITEM_NAME}"
     );
     Some(if opposed.is_empty() {
         // An application that manages its schema may reject a type that it does not know.

@@ -4,15 +4,24 @@
 //! type, against which values are checked, and in a CHECK constraint.
 
 use super::casts::{find_cast, find_origin};
+use super::existing_tables::find_existing_table;
 use crate::engine::mapping::{foreign_key_types, indexes_and_keys};
 use crate::engine::{MappingContext, MappingDiagnostics};
 use crate::plan::{Plan, TablePlan};
+use crate::schema::inventory::{Consequence, Item, Reason};
+use crate::schema::table_index::TableIndex;
 use crate::schema::{CanonicalType, CheckConstraint, Column, Engine, TableSchema};
 use crate::spec::job::JobSpec;
 use crate::spec::transform_rules::TableRule;
 
 /// Name of the preflight check that the target provides the type.
 pub const CHECK_NAME: &str = "case-insensitive";
+
+/// Name of the item that stands for all columns that ignore case on only one side.
+pub(crate) const ITEM_NAME: &str = "case-sensitivity";
+
+/// Number of key columns that the item's note lists.
+const KEYS_SHOWN_MAX: usize = 8;
 
 /// What the setting `case_insensitive` does not preserve.
 pub(crate) const REMAINING_DIFFERENCES: &str = "accents, trailing spaces and the case of enum labels are significant on the target, its locale \
@@ -36,6 +45,85 @@ pub fn lost_columns(plan: &Plan, table: &TablePlan) -> Vec<LostColumn> {
         column: column.name.clone(),
         is_unique: indexes_and_keys::is_in_unique_key(rows, &column.name),
     }))
+}
+
+/// Returns one item for the columns that ignore case on only one side. It needs acceptance if one of
+/// them is in a unique key. `existing` has the target tables that the job does not create.
+pub(crate) fn changed_sensitivity(
+    plan: &Plan,
+    spec: &JobSpec,
+    existing: &TableIndex<'_>,
+) -> Option<Item> {
+    let (from, to) = (plan.source.engine, plan.target.engine);
+    if from == to || !spec.purpose.is_migration() {
+        return None;
+    }
+    let (mut keys, mut is_changed) = (Vec::new(), false);
+    for table in &plan.tables {
+        let rows = table.rows();
+        let origin = find_origin(spec, rows);
+        let found = find_existing_table(&table.target, existing, &plan.target);
+        let definition = found.unwrap_or(&table.target);
+        for (row, target) in rows.columns.iter().zip(&table.target.columns) {
+            let before = ignores_case(from, rows, table.rule.as_ref(), row);
+            let after = ignores_case(to, definition, None, target);
+            if before == after
+                || !matches!(row.canonical, CanonicalType::Text { .. })
+                || (before && !is_text(to, target))
+                || to.sql_dialect().has_custom_collation(target)
+            {
+                continue;
+            }
+            // With such a cast, the user has chosen how the column compares.
+            let cast = find_cast(spec, &origin, row);
+            if cast.is_some_and(|cast| after || cast.to_ascii_lowercase().contains("collate")) {
+                continue;
+            }
+            is_changed = true;
+            if indexes_and_keys::is_in_unique_key(rows, &row.name)
+                || indexes_and_keys::is_in_unique_key(definition, &target.name)
+            {
+                let column = table.source_name(&row.name);
+                keys.push(format!("{}.{column}", table.source.full_name()));
+            }
+        }
+    }
+    is_changed.then(|| {
+        Item::omitted(
+            "text",
+            ITEM_NAME,
+            Reason::NoEquivalent,
+            Consequence::Results,
+        )
+        .with_note(describe_keys(&keys, plan, spec))
+        .implied_if(keys.is_empty())
+    })
+}
+
+/// Returns the note that names the key columns and the remedy; empty if there are none.
+fn describe_keys(keys: &[String], plan: &Plan, spec: &JobSpec) -> String {
+    let names = match keys.split_at(keys.len().min(KEYS_SHOWN_MAX)) {
+        ([], _) => return String::new(),
+        (all, []) => all.join(", "),
+        (first, others) => format!("{} and {} more", first.join(", "), others.len()),
+    };
+    let (from, to) = (plan.source.engine, plan.target.engine);
+    let collation = to
+        .sql_dialect()
+        .case_insensitive_collation(&plan.target.version);
+    let type_name = to.dialect().case_insensitive_type();
+    let type_name = type_name.or(collation.and(from.dialect().case_insensitive_type()));
+    let remedy = match type_name {
+        Some(name) if spec.makes_tables() && spec.case_insensitive_type().is_none() => {
+            format!("pass --case-insensitive {name} (`case_insensitive` in a job file)")
+        }
+        _ if spec.makes_tables() => "cast them to a matching type or collation".to_owned(),
+        _ => "give the target columns a matching type or collation".to_owned(),
+    };
+    format!(
+        "lookups and unique keys on {names} ignore case on only one side: to keep their behavior, \
+         {remedy}"
+    )
 }
 
 fn find_lost<'a>(

@@ -14,6 +14,7 @@ mod views;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use self::views::{ComparedRelation, ViewComparison};
+use super::mapping::case_insensitive::changed_sensitivity;
 use super::{Plan, TablePlan, naming};
 use crate::engine::flavors_differ;
 use crate::schema::inventory::Item;
@@ -91,6 +92,8 @@ pub(super) fn plan_objects(
         .filter(|object| !object.is_state() && spec.excluding(object).is_some());
     plan.withdraw_items(excluded.map(Item::excluded_object));
     let existing = TableIndex::new(existing.into_iter().flat_map(|existing| &existing.tables));
+    let sensitivity = changed_sensitivity(plan, spec, &existing);
+    plan.withdraw_items(sensitivity);
     let (names, folds) = (&plan.target.engine.facts().names, plan.target.folds_names);
     let exists = |table: &TableSchema| {
         existing
