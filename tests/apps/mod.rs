@@ -7,6 +7,7 @@
 //! a job takes longer than copying their rows.
 
 pub(crate) mod app_session;
+mod decisions;
 mod documented_accounts;
 mod gitea;
 mod live;

@@ -55,6 +55,13 @@ pub async fn run_section(heading: &str, at: &Database) {
     at.exec(&statements).await;
 }
 
+/// Returns the statements that create and fill the tables of one framework.
+pub fn setup_statements(app: &str, kind: Kind) -> Vec<&'static str> {
+    let parts = parse_recordings(kind).into_iter();
+    let setup = parts.filter(|part| part.app == app && ["schema", "rows"].contains(&part.heading));
+    setup.flat_map(|part| part.statements).collect()
+}
+
 /// Runs every recorded step and asserts its recorded outcome. Steps listed in `differs`, as
 /// `APP: NAME`, must have a different outcome instead.
 pub async fn assert_recorded_steps(at: &Database, differs: &[&str], title: &str) {

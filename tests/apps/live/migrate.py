@@ -97,7 +97,14 @@ class Migration:
         report = self.sterna(*arguments, *options, *urls, statuses=(0, EXIT_CHECK_FAILED))
         (self.directory / "assessment.json").write_text(report)
         self.job_file.write_text(settings + re.sub(r"(?m)^( *)#(?=\S)", r"\1", self.job_file.read_text()))
-        return [decision["code"] for decision in json.loads(report)["data"].get("decisions", [])]
+        decisions = json.loads(report)["data"].get("decisions", [])
+        asked = [
+            decision["code"]
+            for decision in decisions
+            if not decision["is_active"] and (decision["settings"] or decision["severity"] == "blocking")
+        ]
+        print(f"{self.options.application}, {self.options.schema} schema: {len(asked)} decisions", *asked, flush=True)
+        return [decision["code"] for decision in decisions]
 
     @contextmanager
     def replicate(self) -> Iterator[None]:

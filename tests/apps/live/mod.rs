@@ -35,7 +35,15 @@ async fn migrate(application: &str, from: Kind) {
             lab.dir.file(schema)
         );
         let driver = Sterna::shell(lab.dir.path(), &script).spawn();
-        driver.finish(DEADLINE).await.expect_ok();
+        let finished = driver.finish(DEADLINE).await;
+        finished.expect_ok();
+        let mut lines = finished.stdout.lines();
+        println!(
+            "{}",
+            lines
+                .find(|line| line.contains(" decisions"))
+                .expect("a count")
+        );
     }
     for kind in [from, Kind::Postgres] {
         copy_installation(&lab, kind, &format!("{installed}/databases/{application}")).await;
