@@ -520,7 +520,8 @@ fn map_with_domains(
 ) -> Result<(table_schema::TransformedTables, MappedTables), Failure> {
     let from = catalog.source.engine;
     let is_domain = |object: &SchemaObject| object.kind == "domain";
-    if from == catalog.target.engine || !catalog.objects.iter().any(is_domain) {
+    let has_domains = catalog.objects.iter().any(is_domain);
+    if from == catalog.target.engine || !has_domains || spec.has_earlier_defaults {
         return transform_and_map(catalog, spec, others, omitted);
     }
     let mut inlined = catalog.clone();

@@ -102,7 +102,7 @@ impl PlanningInput {
             inspection: state.unplanned_inspection(id)?,
             seed,
             spec: JobSpec {
-                hides_as_stated: state.hides_as_stated(job),
+                has_earlier_defaults: state.has_earlier_defaults(job),
                 ..job.spec.clone()
             },
             catalog: catalog.clone(),

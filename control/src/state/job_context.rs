@@ -38,9 +38,9 @@ impl State {
         }
     }
 
-    /// Returns [`JobSpec::hides_as_stated`] for `job`. A reload or a verification follows the job that
+    /// Returns [`JobSpec::has_earlier_defaults`] for `job`. A reload or a verification follows the job that
     /// it serves.
-    pub(crate) fn hides_as_stated(&self, job: &Job) -> bool {
+    pub(crate) fn has_earlier_defaults(&self, job: &Job) -> bool {
         let served = match (&job.spec.reload, &job.spec.purpose) {
             (Some(reload), _) => self.job(reload.of),
             (None, JobPurpose::Verify(options)) => {
@@ -73,7 +73,7 @@ impl State {
             spec: JobSpec {
                 overrides: job.rewrite_overrides(),
                 merged_sources: self.merged_sources(job),
-                hides_as_stated: self.hides_as_stated(job),
+                has_earlier_defaults: self.has_earlier_defaults(job),
                 ..job.spec.redacted()
             },
             plan: job.plan.as_deref().map(Plan::header),

@@ -262,7 +262,7 @@ impl TablePair<'_> {
 /// On a dynamically typed target, marks the columns whose numbers may not fit the integer or double in
 /// which they are stored.
 pub(super) fn mark_wide_numbers(table: &mut TableSchema, to: Engine, spec: &JobSpec) {
-    if !to.facts().takes_any_value || spec.keeps_earlier_types() {
+    if !to.facts().takes_any_value || spec.has_earlier_defaults {
         return;
     }
     for column in &mut table.columns {

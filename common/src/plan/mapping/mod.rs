@@ -450,8 +450,10 @@ fn map_across_engines(
     finish_tables(sources, &mut mapped, context, spec, mapping);
     checks_and_partial_indexes::map_check_constraints(sources, &mut mapped, context, spec, mapping);
     case_insensitive::add_length_checks(&mut mapped, context.to);
-    for (source, table) in sources.iter().zip(&mut mapped) {
-        add_type_checks(source, table, context);
+    if !spec.has_earlier_defaults {
+        for (source, table) in sources.iter().zip(&mut mapped) {
+            add_type_checks(source, table, context);
+        }
     }
     comments::map_comments(&mut mapped, context.to, mapping);
     mapped
@@ -522,7 +524,7 @@ fn map_columns(
             column.canonical = context.from.dialect().held(&column.canonical);
         }
         let dialect = context.to.dialect();
-        let mapped = if spec.keeps_earlier_types() {
+        let mapped = if spec.has_earlier_defaults {
             dialect.earlier_column(source, referring, column)
         } else {
             dialect.column(source, referring, column)

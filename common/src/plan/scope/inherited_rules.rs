@@ -238,7 +238,7 @@ mod tests {
                 spec.rule_mut(name).columns.extend(rule.expect("a rule"));
             }
             let older = JobSpec {
-                hides_as_stated: true,
+                has_earlier_defaults: true,
                 ..spec.clone()
             };
             assert!(older.inherited_rules(Engine::Sqlite, &tables).is_empty());

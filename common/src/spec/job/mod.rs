@@ -369,9 +369,10 @@ pub struct JobSpec {
     /// Whether the include patterns changed after planning. The coordinator sets it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_added_tables: bool,
-    /// Whether rules and exclusions reach only the tables that they name, as in Sterna 0.2.
+    /// Whether Sterna 0.2 planned the job. Its rules and exclusions then reach only the tables that they
+    /// name, and its columns keep the types and constraints of that release when they are mapped again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub hides_as_stated: bool,
+    pub has_earlier_defaults: bool,
     /// Set on the internal jobs that reload tables. Users cannot submit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reload: Option<ReloadSpec>,
@@ -488,7 +489,7 @@ impl JobSpec {
             spool: spools(),
             notify: None,
             has_added_tables: false,
-            hides_as_stated: false,
+            has_earlier_defaults: false,
             reload: None,
             reverse: None,
             overrides: RewriteOverrides::default(),
@@ -705,11 +706,6 @@ impl JobSpec {
             accept: implied.chain(casts.cloned()).collect(),
             ..self.clone()
         }
-    }
-
-    /// Returns whether columns get the types that Sterna 0.2 chose, because it planned the job.
-    pub(crate) fn keeps_earlier_types(&self) -> bool {
-        self.hides_as_stated
     }
 }
 

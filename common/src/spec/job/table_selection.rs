@@ -173,7 +173,7 @@ impl JobSpec {
     /// Returns whether the job's rules and exclusions must also hold for the tables that they do not
     /// name. Those of reverse replication are derived from a plan, and hide nothing from a user.
     pub fn hides_related_data(&self) -> bool {
-        self.reverse.is_none() && !self.hides_as_stated
+        self.reverse.is_none() && !self.has_earlier_defaults
     }
 
     /// Fails if the job excludes a table `partition` whose rows it reads through the table `root`.

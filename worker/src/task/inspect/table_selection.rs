@@ -369,7 +369,7 @@ mod tests {
             spec.exclude = vec![pattern.to_owned()];
             let found = revealing_tables(&spec, Engine::Mysql, &tables);
             assert_eq!(found.is_empty(), holds, "{pattern}");
-            spec.hides_as_stated = true;
+            spec.has_earlier_defaults = true;
             assert!(revealing_tables(&spec, Engine::Mysql, &tables).is_empty());
         }
     }

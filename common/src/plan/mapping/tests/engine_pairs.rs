@@ -379,7 +379,7 @@ fn only_earlier_jobs_store_numbers_as_text() {
     let source = table("t", vec![price], &[]);
     for (is_earlier, native, losses) in [(false, "NUMERIC", 1), (true, "NUMERIC_TEXT", 0)] {
         let mapped = map_with(&[&source], Engine::Postgres, Engine::Sqlite, |spec| {
-            spec.hides_as_stated = is_earlier;
+            spec.has_earlier_defaults = is_earlier;
         })
         .expect("mappable");
         let (target, verdicts) = &mapped.tables[0];
