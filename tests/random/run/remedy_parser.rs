@@ -145,6 +145,10 @@ fn parse_rerun(line: &str) -> Option<RemedyAction> {
         }
         return Some(RemedyAction::With(more));
     }
+    // The sessions of these tests write in UTC, whatever the server's zone is.
+    if line.contains("pass --time-zone") {
+        return Some(RemedyAction::With(vec!["--time-zone=UTC".to_owned()]));
+    }
     for known in [
         "--drift apply",
         "--target-mode recreate",
@@ -183,7 +187,8 @@ fn remedy_lines_are_parsed_into_actions() {
                 reloads this table\n          use --drift apply (`drift = \"apply\"`): does so\n\
                 \x20         DROP TABLE old on the target, then run the same command again\n          think about it\n\
                 \x20         or sterna verify a b -t 't' --plan repair.json, `sterna repair` with it\n\
-                \x20         --accept number-range:t.c: such a value becomes the nearest one\n";
+                \x20         --accept number-range:t.c: such a value becomes the nearest one\n\
+                \x20         -- pass --time-zone (`time_zone` in a job file) with the zone\n";
     let actions: Vec<RemedyAction> = parse_remedies(output)
         .into_iter()
         .map(|(_, action)| action)
@@ -197,6 +202,7 @@ fn remedy_lines_are_parsed_into_actions() {
             RemedyAction::AtTarget("DROP TABLE old".to_owned()),
             RemedyAction::Repair("t".to_owned()),
             RemedyAction::With(options(&["--accept=number-range:t.c"])),
+            RemedyAction::With(options(&["--time-zone=UTC"])),
         ]
     );
 }
