@@ -46,6 +46,24 @@ impl ColumnTypeSpec {
         ColumnTypeSpec { default, ..self }
     }
 
+    /// Limits the values to the numbers that SQLite stores exactly.
+    fn fit_sqlite(self) -> ColumnTypeSpec {
+        let values = match self.values {
+            Int(min, max) => Int(min, max.min(i128::from(i64::MAX))),
+            Decimal {
+                whole,
+                scale,
+                unsigned,
+            } => Decimal {
+                whole: whole.min(10),
+                scale: scale.min(4),
+                unsigned,
+            },
+            other => other,
+        };
+        ColumnTypeSpec { values, ..self }
+    }
+
     /// Returns whether the type can hold values large enough to be stored out of line.
     pub fn is_long(&self) -> bool {
         matches!(
@@ -186,6 +204,9 @@ pub fn types_for_pair(from: Kind, to: Kind) -> Vec<ColumnTypeSpec> {
     };
     let all = lists.iter().copied().flatten();
     all.filter(|ty| !ty.same_engine_only || from == to)
-        .copied()
+        .map(|ty| match to {
+            Kind::Sqlite => ty.fit_sqlite(),
+            _ => *ty,
+        })
         .collect()
 }
