@@ -20,11 +20,12 @@ impl KnownBug {
     }
 
     pub fn explains(&self, story: &Story, violation: &Violation) -> bool {
-        self.is_triggered_by(&story.labels())
-            && self
-                .symptoms
-                .split('|')
-                .any(|symptom| symptom == violation.symptom)
+        self.is_triggered_by(&story.labels()) && self.has_symptom(violation)
+    }
+
+    pub fn has_symptom(&self, violation: &Violation) -> bool {
+        let mut symptoms = self.symptoms.split('|');
+        symptoms.any(|symptom| symptom == violation.symptom)
     }
 }
 
@@ -34,6 +35,60 @@ pub const KNOWN_BUGS: &[KnownBug] = &[KnownBug {
     example: "sqlite sqlite copy rename-rule mask-rule",
     symptoms: "definitions",
 }];
+
+/// The bugs that the behavior oracle has found. Each example is the outline of a schema, and each
+/// symptom a class of probes. A trigger that names a class avoids only those probes, and any other
+/// trigger avoids the table.
+pub const KNOWN_BEHAVIOR_BUGS: &[KnownBug] = &[
+    KnownBug {
+        summary: "a column outside unique keys becomes case-sensitive without acceptance",
+        trigger: "ignores-case between-engines !case-insensitive sort|range|variant-lookup",
+        example: "mariadb postgres varchar/plain",
+        symptoms: "variant-lookup",
+    },
+    KnownBug {
+        summary: "a row that violates the source's CHECK constraint stops a copy to another server",
+        trigger: "check-disabled|check-ignored !same-engine !to-sqlite",
+        example: "sqlite postgres int/check-ignored",
+        symptoms: "ST3003 dead end",
+    },
+    KnownBug {
+        summary: "a unique key on a prefix covers the whole value, and permits more rows",
+        trigger: "unique-prefix between-engines !long|to-sqlite unique-key|edge-value",
+        example: "mariadb postgres binary-collation/unique-prefix",
+        symptoms: "unique-key",
+    },
+    KnownBug {
+        summary: "an integer primary key becomes SQLite's rowid, which replaces NULL by a new key",
+        trigger: "integer primary-key between-engines to-sqlite unique-key|constraint|default-value",
+        example: "postgres sqlite int/primary-key",
+        symptoms: "constraint",
+    },
+    KnownBug {
+        summary: "MySQL compares an ENUM with a string by alphabet, and PostgreSQL by position",
+        trigger: "postgres-enum to-mysql range",
+        example: "postgres mariadb postgres-enum/plain",
+        symptoms: "range",
+    },
+    KnownBug {
+        summary: "a SET sorts by alphabet instead of by the positions of its members",
+        trigger: "set between-engines sort",
+        example: "mariadb postgres set/plain",
+        symptoms: "sort",
+    },
+    KnownBug {
+        summary: "MariaDB stores the current time for NULL in a TIMESTAMP NOT NULL column",
+        trigger: "timestamp not-null|primary-key from-mariadb !to-mariadb unique-key|constraint",
+        example: "mariadb postgres timestamp/not-null",
+        symptoms: "constraint",
+    },
+    KnownBug {
+        summary: "a CHECK constraint that ignores case permits any text that is not ASCII",
+        trigger: "latin1 check-list to-postgres edge-value",
+        example: "mariadb postgres latin1/check-list",
+        symptoms: "edge-value",
+    },
+];
 
 #[test]
 fn every_example_is_supported_and_has_its_trigger() {

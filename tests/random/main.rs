@@ -12,7 +12,10 @@
 //! - `SHRINK=1` minimizes each failing story.
 //! - `JOBS=4` sets the number of concurrent runs.
 //! - `KEEP=DIR` sets the directory for failed runs; `KEEP_ALL=1` saves the others too.
+//!
+//! The module `behavior` draws schemas instead of stories, and compares how their copies behave.
 
+mod behavior;
 mod coverage;
 mod generate;
 mod known_bugs;
@@ -24,6 +27,7 @@ mod site;
 mod story;
 
 use std::io::Write;
+use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::Instant;
@@ -66,6 +70,19 @@ fn results_dir() -> PathBuf {
     dir
 }
 
+/// Returns the first seed and the number of seeds. `scripts/test --full` sets `count_variable`.
+fn selected_seeds(count_variable: &str, default_count: u64) -> (u64, u64) {
+    match env_number("SEED") {
+        Some(seed) => (seed, 1),
+        None => (
+            env_number("FROM").unwrap_or(1),
+            env_number("SEEDS")
+                .or(env_number(count_variable))
+                .unwrap_or(default_count),
+        ),
+    }
+}
+
 /// Returns the stories that the environment selects, each with the name of its directory.
 fn selected_stories() -> Vec<(String, Story)> {
     if let Ok(list) = std::env::var("STORY") {
@@ -81,15 +98,7 @@ fn selected_stories() -> Vec<(String, Story)> {
             .zip(stories)
             .collect();
     }
-    let (first, count) = match env_number("SEED") {
-        Some(seed) => (seed, 1),
-        None => (
-            env_number("FROM").unwrap_or(1),
-            env_number("SEEDS")
-                .or(env_number("STERNA_TEST_STORIES"))
-                .unwrap_or(SAMPLE_SEEDS),
-        ),
-    };
+    let (first, count) = selected_seeds("STERNA_TEST_STORIES", SAMPLE_SEEDS);
     let avoided = if is_set("KNOWN") { &[] } else { KNOWN_BUGS };
     let condition = std::env::var("WITH").unwrap_or_default();
     let seeds = (first..first + SEARCHED_SEEDS_MAX.max(count))
@@ -98,17 +107,23 @@ fn selected_stories() -> Vec<(String, Story)> {
     seeds.take(count as usize).map(named).collect()
 }
 
-/// Runs a story in a temporary directory, which is saved under `name` if the story fails.
 fn run_one(name: &str, story: &Story) -> Checked<Passed> {
+    run_in_directory(name, async |dir: &Path| {
+        Box::pin(run::run_story(story, dir)).await
+    })
+}
+
+/// Runs `work` in a temporary directory, which is saved under `name` if the work fails.
+fn run_in_directory<T>(name: &str, work: impl AsyncFnOnce(&Path) -> Checked<T>) -> Checked<T> {
     let dir = tempfile::Builder::new()
         .prefix("sterna-story-")
         .tempdir()
         .expect("writable");
     let run = || {
         let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-        runtime.block_on(Box::pin(run::run_story(story, dir.path())))
+        runtime.block_on(Box::pin(work(dir.path())))
     };
-    let verdict = std::panic::catch_unwind(run).unwrap_or_else(|panic| {
+    let verdict = std::panic::catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|panic| {
         let message = panic.downcast_ref::<String>().cloned();
         Oracle::Remedies.reject("the test panicked", message.unwrap_or_default())
     });

@@ -25,6 +25,9 @@ pub enum Oracle {
     Application,
     /// The job ends by itself, or after its printed remedies were followed. See `run::job`.
     Remedies,
+    /// Both sides answer the same probes alike. It judges schemas instead of stories: see
+    /// `crate::behavior`.
+    Behavior,
 }
 
 /// The reason why an oracle rejects a run.

@@ -476,11 +476,19 @@ impl<'a> Job<'a> {
         .map(drop)
     }
 
+    /// Returns each `CODE:NAME` that a remedy has accepted.
+    pub fn accepted_items(&self) -> Vec<&str> {
+        let options = self.options.iter();
+        options
+            .filter_map(|option| option.strip_prefix("--accept="))
+            .collect()
+    }
+
     /// Returns the columns (`table.column`) for which a remedy has accepted data loss.
     pub fn accepted_columns(&self) -> Vec<String> {
-        let options = self.options.iter();
-        let losses = options
-            .filter_map(|option| option.strip_prefix("--accept="))
+        let losses = self
+            .accepted_items()
+            .into_iter()
             .filter(|loss| !loss.starts_with("omitted-") && !loss.starts_with("changed-results:"));
         losses
             .filter_map(|loss| loss.split_once(':'))

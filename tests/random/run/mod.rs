@@ -4,7 +4,7 @@
 mod backup;
 mod events;
 mod group;
-mod job;
+pub mod job;
 mod remedy_parser;
 mod script_executor;
 mod verdict;
