@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use super::columns::column_names;
-use super::server_zones::ServerZones;
-use super::values::{like_patterns, time_zone};
+use super::server_zones::{ServerZones, time_zone};
+use super::values::like_patterns;
 use crate::assessment::decision::{Decision, JobSetting};
 use crate::assessment::finding::Severity;
 use crate::cutover::reverse_replication_plan::{

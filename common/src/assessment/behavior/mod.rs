@@ -32,8 +32,8 @@ pub(super) fn column_decisions(
     zones: Option<&ServerZones>,
 ) -> Vec<Decision> {
     let decisions = [
-        zones.and_then(|zones| values::time_zone(spec, plan, zones)),
-        zones.and_then(|zones| values::session_time_zone(plan, zones)),
+        zones.and_then(|zones| server_zones::time_zone(spec, plan, zones)),
+        zones.and_then(|zones| server_zones::session_time_zone(plan, zones)),
         booleans::numbers(spec, plan, scanned),
         booleans::words(spec, plan, scanned),
         values::letter_case(spec, plan, scanned),

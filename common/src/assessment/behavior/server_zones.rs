@@ -1,18 +1,20 @@
 //! Decides from the servers' time zones whether a job may assume UTC, and which defaults change.
 
-use super::columns::ColumnPair;
-use super::values::{UTC, parse_server_zone, time_zone};
-use crate::assessment::decision::list_names;
+use super::columns::{ColumnPair, column_names};
+use crate::assessment::decision::{Decision, JobSetting, list_names};
+use crate::assessment::finding::Severity;
 use crate::base::error_code::Code;
 use crate::plan::Plan;
-use crate::plan::mapping::{find_origin, find_time_zone};
+use crate::plan::mapping::{find_origin, find_time_zone, needs_time_zone};
 use crate::plan::preflight_result::{Check, CheckScope};
+use crate::row::conversion::Zone;
 use crate::schema::inventory::{Consequence, Item, Reason};
 use crate::schema::{CanonicalType, ColumnDefault};
 use crate::spec::job::JobSpec;
 
 /// The name of [`ServerZones::check`].
 pub const TIME_ZONE_CHECK: &str = "time-zone";
+const UTC: &str = "UTC";
 
 /// The time zones that the servers give new sessions. A file or backup has none, and counts as UTC.
 #[derive(Clone, Debug, Default)]
@@ -84,12 +86,12 @@ impl ServerZones {
         items.collect()
     }
 
-    pub(super) fn are_utc(&self) -> bool {
+    fn are_utc(&self) -> bool {
         self.names().iter().all(|name| is_same_zone(name, UTC))
     }
 
     /// Returns whether the source has a zone, and the target another one.
-    pub(super) fn differ(&self) -> bool {
+    fn differ(&self) -> bool {
         let [source, target] = self.names();
         self.source.is_some() && !is_same_zone(source, target)
     }
@@ -97,6 +99,69 @@ impl ServerZones {
     fn names(&self) -> [&str; 2] {
         [&self.source, &self.target].map(|zone| zone.as_deref().unwrap_or(UTC))
     }
+}
+
+/// Asks for the time zone of the values that have one on only one side.
+pub(super) fn time_zone(spec: &JobSpec, plan: &Plan, zones: &ServerZones) -> Option<Decision> {
+    let (from, to, mut names) = (plan.source.engine, plan.target.engine, Vec::new());
+    for table in &plan.tables {
+        let rows = table.unconverted_rows();
+        let origin = find_origin(spec, &rows);
+        for (row, target) in rows.copied_columns().zip(table.written()) {
+            if needs_time_zone((from, row), (to, target))
+                && find_time_zone(spec, &origin, row).is_none()
+            {
+                names.push(format!(
+                    "{}.{}",
+                    table.source.full_name(),
+                    table.source_name(&row.name)
+                ));
+            }
+        }
+    }
+    let source_zone = zones.source.as_deref();
+    let guess = source_zone.filter(|it| parse_server_zone(it).is_some());
+    let mut advice = "the zone is a guess: state the one in which the application writes, such as \
+        Europe/Berlin (Django and Rails write UTC by default), and assess again to find times that \
+        the zone skips"
+        .to_owned();
+    advice.extend(source_zone.map(|zone| format!("; the source server uses {zone}")));
+    if source_zone != guess {
+        advice += ", which is only an abbreviation: replace UTC with the zone's name";
+    }
+    if from.facts().is_file {
+        advice +=
+            "; a column that CURRENT_TIMESTAMP fills holds UTC, and can have its own time_zone";
+    }
+    let description =
+        "only one side stores a time zone, and the other side's times are taken as UTC";
+    let mut decision = Decision::new("time-zone", names, description)?;
+    if !zones.are_utc() {
+        decision.severity = Severity::Blocking;
+    }
+    Some(decision.with_choice(
+        vec![JobSetting::TimeZone(guess.unwrap_or(UTC).to_owned())],
+        advice,
+    ))
+}
+
+/// Rejects abbreviations: EST and GMT parse as fixed offsets, but may stand for a zone's winter.
+fn parse_server_zone(name: &str) -> Option<Zone> {
+    Zone::parse(name)
+        .ok()
+        .filter(|_| name == UTC || name.contains(['/', ':']))
+}
+
+/// Names the instants that the target displays in another time zone than the source.
+pub(super) fn session_time_zone(plan: &Plan, zones: &ServerZones) -> Option<Decision> {
+    let differs = plan.source.engine != plan.target.engine && zones.differ();
+    let zone = zones.source.as_deref().filter(|_| differs)?;
+    let names = column_names(plan, |it| {
+        matches!(it.source.canonical, CanonicalType::Timestamp { .. })
+    });
+    let description = format!("the source server displays these times in the zone {zone}");
+    let advice = "make sure that the application's sessions have the same time zone on the target";
+    Some(Decision::new("session-time-zone", names, description)?.with_choice(Vec::new(), advice))
 }
 
 /// Returns whether two zones that servers report always have the same offset.

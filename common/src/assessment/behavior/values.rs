@@ -3,83 +3,15 @@
 use super::columns::{ColumnPair, casts_by_type, column_names};
 use super::evidence::{Scanned, is_unopposed};
 use super::own_schema;
-use super::server_zones::ServerZones;
 use crate::assessment::decision::{Decision, JobSetting, list_names};
-use crate::assessment::finding::Severity;
 use crate::engine::type_name_parser::parse_canonical_type;
 use crate::engine::value_storage::SpecialType;
 use crate::plan::Plan;
 use crate::plan::mapping::case_insensitive::{ITEM_NAME, REMAINING_DIFFERENCES, lost_columns};
-use crate::plan::mapping::{find_origin, find_source_cast, find_time_zone, needs_time_zone};
-use crate::row::conversion::Zone;
+use crate::plan::mapping::find_source_cast;
 use crate::schema::CanonicalType as T;
 use crate::spec::cast::CastClause;
 use crate::spec::job::JobSpec;
-
-pub(super) const UTC: &str = "UTC";
-
-/// Asks for the time zone of the values that have one on only one side.
-pub(super) fn time_zone(spec: &JobSpec, plan: &Plan, zones: &ServerZones) -> Option<Decision> {
-    let (from, to, mut names) = (plan.source.engine, plan.target.engine, Vec::new());
-    for table in &plan.tables {
-        let rows = table.unconverted_rows();
-        let origin = find_origin(spec, &rows);
-        for (row, target) in rows.copied_columns().zip(table.written()) {
-            if needs_time_zone((from, row), (to, target))
-                && find_time_zone(spec, &origin, row).is_none()
-            {
-                names.push(format!(
-                    "{}.{}",
-                    table.source.full_name(),
-                    table.source_name(&row.name)
-                ));
-            }
-        }
-    }
-    let source_zone = zones.source.as_deref();
-    let guess = source_zone.filter(|it| parse_server_zone(it).is_some());
-    let mut advice = "the zone is a guess: state the one in which the application writes, such as \
-        Europe/Berlin (Django and Rails write UTC by default), and assess again to find times that \
-        the zone skips"
-        .to_owned();
-    advice.extend(source_zone.map(|zone| format!("; the source server uses {zone}")));
-    if source_zone != guess {
-        advice += ", which is only an abbreviation: replace UTC with the zone's name";
-    }
-    if from.facts().is_file {
-        advice +=
-            "; a column that CURRENT_TIMESTAMP fills holds UTC, and can have its own time_zone";
-    }
-    let description =
-        "only one side stores a time zone, and the other side's times are taken as UTC";
-    let mut decision = Decision::new("time-zone", names, description)?;
-    if !zones.are_utc() {
-        decision.severity = Severity::Blocking;
-    }
-    Some(decision.with_choice(
-        vec![JobSetting::TimeZone(guess.unwrap_or(UTC).to_owned())],
-        advice,
-    ))
-}
-
-/// Rejects abbreviations: EST and GMT parse as fixed offsets, but may stand for a zone's winter.
-pub(super) fn parse_server_zone(name: &str) -> Option<Zone> {
-    Zone::parse(name)
-        .ok()
-        .filter(|_| name == UTC || name.contains(['/', ':']))
-}
-
-/// Names the instants that the target displays in another time zone than the source.
-pub(crate) fn session_time_zone(plan: &Plan, zones: &ServerZones) -> Option<Decision> {
-    let differs = plan.source.engine != plan.target.engine && zones.differ();
-    let zone = zones.source.as_deref().filter(|_| differs)?;
-    let names = column_names(plan, |it| {
-        matches!(it.source.canonical, T::Timestamp { .. })
-    });
-    let description = format!("the source server displays these times in the zone {zone}");
-    let advice = "make sure that the application's sessions have the same time zone on the target";
-    Some(Decision::new("session-time-zone", names, description)?.with_choice(Vec::new(), advice))
-}
 
 /// Decides for the columns that ignore case only on the source. Those in unique keys are first.
 pub(crate) fn letter_case(spec: &JobSpec, plan: &Plan, scanned: &Scanned) -> Option<Decision> {
