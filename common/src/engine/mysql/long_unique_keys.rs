@@ -1,7 +1,6 @@
 //! Enforces unique keys that exceed InnoDB's key length limit through hashes of their values. MariaDB
 //! has an index type for this, and MySQL gets a functional index.
 
-use super::flavor::{is_mariadb, parse_version};
 use super::innodb_key_restrictions::unused_index_name;
 use crate::engine::MappingDiagnostics;
 use crate::engine::mapping::indexes_and_keys::type_name;
@@ -28,7 +27,8 @@ pub(super) fn add_lookup_indexes(table: &mut TableSchema) {
 /// Gives each unique key that is too long a definition on hashes, for a target of this `version`.
 pub(super) fn hash_long_keys(
     table: &mut TableSchema,
-    version: &str,
+    is_mariadb: bool,
+    version: (u32, u32),
     mapping: &mut MappingDiagnostics,
 ) {
     let (name, columns) = (table.full_name(), &table.columns);
@@ -36,7 +36,7 @@ pub(super) fn hash_long_keys(
     let hashed = |part: &IndexColumn| {
         let column = columns.iter().find(|column| column.name == part.name);
         let sql = quoted(&part.name);
-        if is_mariadb(version) || key_bytes(part, columns).is_some_and(|it| it <= HASH_BYTES) {
+        if is_mariadb || key_bytes(part, columns).is_some_and(|it| it <= HASH_BYTES) {
             sql
         } else if column.is_some_and(|column| column.collation.is_none()) {
             format!("(sha2({sql}, 256))")
@@ -45,18 +45,14 @@ pub(super) fn hash_long_keys(
             format!("(sha2(weight_string({sql}), 256))")
         }
     };
-    let method = if is_mariadb(version) {
-        " USING HASH"
-    } else {
-        ""
-    };
+    let method = if is_mariadb { " USING HASH" } else { "" };
     let indexes = table.indexes.iter_mut();
     for index in indexes.filter(|index| is_too_long(index, columns)) {
         let excess = format!(
             "{name}: unique key {} exceeds the key length limit of {KEY_BYTES_MAX} bytes",
             index.name
         );
-        if parse_version(version) < (8, 0) {
+        if version < (8, 0) {
             mapping.tables.push(excess);
             let fix = format!("cast the columns of {} to shorter types", index.name);
             mapping.fixes.insert(fix);

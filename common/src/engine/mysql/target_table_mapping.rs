@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use super::flavor::is_mariadb;
+use super::flavor::{is_mariadb, parse_version};
 use super::innodb_key_restrictions;
 use super::long_unique_keys::{self, KEY_BYTES_MAX};
 use crate::engine::mapping::{column_defaults, foreign_key_types, indexes_and_keys};
@@ -78,7 +78,8 @@ pub(crate) fn finish_tables(
             );
         }
         long_unique_keys::add_lookup_indexes(table);
-        long_unique_keys::hash_long_keys(table, context.version, mapping);
+        let version = parse_version(context.version);
+        long_unique_keys::hash_long_keys(table, is_mariadb(context.version), version, mapping);
         prefix_long_columns(table);
     }
     let has_collation = |column: &Column| column.collation.as_deref() == Some(collation);

@@ -78,7 +78,8 @@ pub(crate) fn translate_flavor(
         }
         if !to_mariadb {
             innodb_key_restrictions::limit_index_columns(table, false, mapping);
-            long_unique_keys::hash_long_keys(table, &target.version, mapping);
+            let version = parse_version(&target.version);
+            long_unique_keys::hash_long_keys(table, false, version, mapping);
         }
     }
     if !to_mariadb {
