@@ -120,9 +120,7 @@ pub(super) fn map_planned_tables(
         taken.extend(onto.then(|| to.full_name()));
         let context = MappingContext { onto, ..context };
         case_insensitive::note_differences(from, to, origin.rule, &context, &mut mapping);
-        if !onto && context.from != context.to {
-            weakened_columns::report((from, to), &origin, context.to, spec, &mut mapping);
-        }
+        weakened_columns::report((from, to), &origin, &context, spec, &mut mapping);
         let pair = column_fidelity::TablePair {
             context,
             spec,
@@ -139,10 +137,7 @@ pub(super) fn map_planned_tables(
         }
         verdicts.push(columns);
     }
-    let pairs = sources.iter().copied().zip(&tables);
-    let created =
-        pairs.filter(|(_, to)| context.from != context.to && !taken.contains(&to.full_name()));
-    weakened_columns::report_shared_sequences(created, context.from, &mut mapping);
+    weakened_columns::report_shared_sequences(sources, &tables, &taken, &context, &mut mapping);
     withdraw_omitted_defaults(&converted, &mut mapping);
     rename_native_schemas(&mut tables, &context, spec);
     // Reverse and reload jobs inherit accepted losses, whose columns may be dropped or renamed.

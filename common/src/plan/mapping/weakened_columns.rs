@@ -1,24 +1,26 @@
 //! Finds the columns of newly created tables that would behave differently than on another engine's
 //! source, although every copied value arrives. Each is an omission that the user must accept.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::casts::{TableOrigin, find_cast};
-use crate::engine::MappingDiagnostics;
 use crate::engine::type_name_parser::parse_canonical_type;
+use crate::engine::{MappingContext, MappingDiagnostics};
 use crate::schema::{CanonicalType, Column, Engine, Omission, TableSchema};
 use crate::spec::job::JobSpec;
 
-/// Reports the weakened columns of a source table and its target table on `engine`.
+/// Reports the weakened columns of a source table and its target table.
 pub(super) fn report(
     tables: (&TableSchema, &TableSchema),
     origin: &TableOrigin<'_>,
-    engine: Engine,
+    context: &MappingContext<'_>,
     spec: &JobSpec,
     mapping: &mut MappingDiagnostics,
 ) {
-    report_shortened(tables, origin, spec, mapping);
-    report_enum_order(tables, origin, engine, spec, mapping);
+    if !context.onto && context.from != context.to {
+        report_shortened(tables, origin, spec, mapping);
+        report_enum_order(tables, origin, context.to, spec, mapping);
+    }
 }
 
 /// Returns the greatest length of a text or binary column, which is `u32::MAX` if it declares none.
@@ -99,18 +101,23 @@ fn precedes_in_any_locale(left: &str, right: &str) -> bool {
     })
 }
 
-/// Reports each sequence of engine `from` that several counters replace. The pairs are source and
-/// target tables.
-pub(super) fn report_shared_sequences<'a>(
-    tables: impl Iterator<Item = (&'a TableSchema, &'a TableSchema)>,
-    from: Engine,
+/// Reports each sequence that several counters replace. `taken` names the `targets` that exist.
+pub(super) fn report_shared_sequences(
+    sources: &[&TableSchema],
+    targets: &[TableSchema],
+    taken: &BTreeSet<String>,
+    context: &MappingContext<'_>,
     mapping: &mut MappingDiagnostics,
 ) {
+    if context.from == context.to {
+        return;
+    }
+    let tables = sources.iter().zip(targets);
     let mut counters: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-    for (source, target) in tables {
+    for (source, target) in tables.filter(|(_, to)| !taken.contains(&to.full_name())) {
         let pairs = source.columns.iter().zip(&target.columns);
         for (column, _) in pairs.filter(|(_, to)| to.auto_increment && to.default.is_none()) {
-            if let Some(sequence) = column.default_sequence(from) {
+            if let Some(sequence) = column.default_sequence(context.from) {
                 let name = format!("{}.{}", source.full_name(), column.name);
                 counters.entry(sequence).or_default().push(name);
             }
