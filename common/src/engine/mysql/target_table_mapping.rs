@@ -37,7 +37,8 @@ pub(crate) fn finish_tables(
     context: &MappingContext<'_>,
     mapping: &mut MappingDiagnostics,
 ) {
-    let collation = if is_mariadb(context.version) {
+    let (mariadb, version) = (is_mariadb(context.version), parse_version(context.version));
+    let collation = if mariadb {
         "utf8mb4_nopad_bin"
     } else if context.version.starts_with("5.") {
         // MySQL 5.7 has no NO PAD collation.
@@ -68,7 +69,7 @@ pub(crate) fn finish_tables(
         );
         // MySQL counts short and long strings alike toward the page limit, so converting them helps
         // only on MariaDB.
-        if is_mariadb(context.version) {
+        if mariadb {
             fit_row(
                 source,
                 referring.to(source),
@@ -78,15 +79,12 @@ pub(crate) fn finish_tables(
             );
         }
         long_unique_keys::add_lookup_indexes(table);
-        let version = parse_version(context.version);
-        long_unique_keys::hash_long_keys(table, is_mariadb(context.version), version, mapping);
+        long_unique_keys::hash_long_keys(table, mariadb, version, mapping);
         prefix_long_columns(table);
     }
     let has_collation = |column: &Column| column.collation.as_deref() == Some(collation);
-    if tables
-        .iter()
-        .any(|table| table.columns.iter().any(has_collation))
-    {
+    let mut columns = tables.iter().flat_map(|table| &table.columns);
+    if columns.any(has_collation) {
         mapping.notes.push(format!(
             "text columns get the collation {collation}: =, LIKE and unique keys are \
              case-sensitive. If the application relies on MySQL's case-insensitive default, \
@@ -99,7 +97,7 @@ pub(crate) fn finish_tables(
     }
     foreign_key_types::align_foreign_key_types(tables, true);
     indexes_and_keys::map_foreign_keys(tables, Engine::Mysql, mapping);
-    innodb_key_restrictions::adapt_foreign_keys(tables, is_mariadb(context.version), mapping);
+    innodb_key_restrictions::adapt_foreign_keys(tables, mariadb, mapping);
     name_foreign_keys(tables);
 }
 
