@@ -150,6 +150,8 @@ fn is_text(engine: Engine, column: &Column) -> bool {
 /// Returns the column under the name that it has in the table's native DDL.
 fn before_rule(rule: Option<&TableRule>, column: &Column) -> Column {
     let mut original = column.clone();
+    // Such a rule has given the DDL the new names.
+    let rule = rule.filter(|rule| !rule.renames_in_expressions);
     if let Some(rule) = rule.and_then(|rule| rule.behind(&column.name)) {
         original.name.clone_from(&rule.column);
     }
