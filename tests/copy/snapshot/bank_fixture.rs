@@ -92,12 +92,17 @@ impl Bank {
         } else {
             ""
         };
-        self.db.exec(&[
-            &format!("CREATE TABLE account (id integer PRIMARY KEY, balance integer NOT NULL, owner varchar(100) {exact} UNIQUE)"),
-            "CREATE TABLE entry (account integer NOT NULL, amount integer NOT NULL)",
-            &format!("INSERT INTO account VALUES {}", rows.join(", ")),
-            &setup,
-        ]).await;
+        let account = format!(
+            "CREATE TABLE account (id integer PRIMARY KEY, balance integer NOT NULL, owner varchar(100) {exact} UNIQUE)"
+        );
+        self.db
+            .exec(&[
+                account.as_str(),
+                "CREATE TABLE entry (account integer NOT NULL, amount integer NOT NULL)",
+                &format!("INSERT INTO account VALUES {}", rows.join(", ")),
+                &setup,
+            ])
+            .await;
     }
 
     /// Builds `sterna VERB… SOURCE TARGET`. Repeating the call resumes the job.
