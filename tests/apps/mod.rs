@@ -124,6 +124,7 @@ async fn moves(from: Kind, targets: &[Kind]) {
         let args = [
             cast_args(from, to),
             lost_constraint_args(from),
+            shortened_key_args(from, to),
             &[ACCEPT_CASE],
         ]
         .concat();
@@ -163,6 +164,17 @@ fn cast_args(from: Kind, to: Kind) -> &'static [&'static str] {
 fn lost_constraint_args(from: Kind) -> &'static [&'static str] {
     match from {
         Sqlite => &["--accept=omitted-integrity:on shop_order"],
+        _ => &[],
+    }
+}
+
+/// Returns the `--accept` options for the primary keys that have no length in Rails, except on MySQL.
+fn shortened_key_args(from: Kind, to: Kind) -> &'static [&'static str] {
+    match (from, to) {
+        (Postgres | Sqlite, Mariadb | Mysql9) => &[
+            "--accept=changed-results:ar_internal_metadata.key",
+            "--accept=changed-results:schema_migrations.version",
+        ],
         _ => &[],
     }
 }

@@ -193,7 +193,7 @@ async fn postgres_settings_do_not_change_results() {
     let plan = async |source: &str| {
         let target = format!("sqlite:{}", dir.file("copy.db"));
         Sterna::new(dir.path(), &["plan", source, &target, "--ddl"])
-            .args(&["--time-zone", "UTC"])
+            .args(&["--time-zone", "UTC", "--accept=changed-results:item.mood"])
             .ok()
             .await
             .stdout

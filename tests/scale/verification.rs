@@ -132,8 +132,9 @@ async fn assert_split_and_repaired(from: Kind, to: Kind, in_key_ranges: &[&str])
         lab.database(to, "parts_copy").await,
     );
     let tables = create_keyed_tables(&source).await;
-    lab.copy(&source, &target, &["--no-governor", ACCEPT_CASE])
-        .await;
+    let bounded_key = "--accept=changed-results:by_bytes.id";
+    let options = ["--no-governor", ACCEPT_CASE, bounded_key];
+    lab.copy(&source, &target, &options).await;
     for table in tables {
         let delete = format!("DELETE FROM {table} WHERE n % 100 = 1");
         target
