@@ -85,7 +85,9 @@ def main() -> int:
         parser.error("every source needs a target")
     totals: Counter[str] = Counter()
     for pair, (source, target) in enumerate(zip(args.urls[::2], args.urls[1::2], strict=True), 1):
-        subprocess.run([args.sterna, "clone", source, target], stdout=sys.stderr, check=True)
+        # Sample databases have triggers and enums. The comparison finds any effect on their views.
+        clone = [args.sterna, "clone", source, target, "--accept=changed-results:*"]
+        subprocess.run(clone, stdout=sys.stderr, check=True)
         migrated = views(target)
         for view, definition in sorted(views(source).items()):
             result = compare(source, target, view, definition) if view in migrated else "not migrated"

@@ -83,6 +83,9 @@ def sterna(*options, verify=True):
         source, target = bench.source.url(bench.database), bench.target.url(bench.database)
         command = [bench.sterna, "clone", source, target, "--progress", "none", "--state-dir", state, "-o", "json",
                    *options, *([] if verify else ["--verify", "none"])]
+        if bench.source.engine == "mariadb" and bench.target.engine != "mariadb":
+            # The text keys of `employees` ignore case only on the source.
+            command.append("--accept=changed-results:case-sensitivity")
         peak_kib = bench.folder / "peak"
         status = json.loads(shell(f"/usr/bin/time -f %M -o {peak_kib} {words(command)}"))
         return Outcome(int(peak_kib.read_text()) // 1024, status["report"]["verified"] if verify else None)
