@@ -51,11 +51,12 @@ async fn enum_values_defaults_and_expressions_keep_their_characters() {
         source.exec(&VOTES).await;
         for to in KINDS {
             let target = lab.database(to, "garbled_copy").await;
-            let order = [
+            let accepted = [
+                "--accept=changed-results:votes.older",
                 "--accept=changed-results:votes.vote",
                 "--accept=changed-results:votes.wide",
             ];
-            lab.copy(&source, &target, &order).await;
+            lab.copy(&source, &target, &accepted).await;
             assert_characters_intact(&target).await;
         }
     }

@@ -225,8 +225,11 @@ async fn from_mariadb_to_mariadb_and_sqlite() {
     let numbers = "SELECT count(*) = 2 FROM seal WHERE parent + 0 > 9 AND price + 0 > 9.5";
     assert_all_true(&file, &[numbers]).await;
     let back = lab.database(Kind::Mariadb, "back").await;
-    let cast = ["--cast", "bigint unsigned=bigint unsigned"];
-    lab.copy(&file, &back, &cast).await;
+    let flags = [
+        "--cast=bigint unsigned=bigint unsigned",
+        "--accept=omitted-integrity:on seal",
+    ];
+    lab.copy(&file, &back, &flags).await;
     let largest = "SELECT parent = 18446744073709551615 AND price = 12345678901234.123456 FROM seal \
                    WHERE id = 3";
     assert_all_true(&back, &[largest]).await;

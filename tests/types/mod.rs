@@ -143,7 +143,12 @@ async fn round_trip(from: Kind, to: Kind, before: &[&str], columns: &[&[TypeColu
     lab.copy(&archive, &restored, &flags).await;
     row_diff::assert_same(&source, &restored, &[]).await;
     let back = lab.database(from, "back").await;
-    lab.copy(&target, &back, &[]).await;
+    let lost: &[&str] = match to {
+        // The CHECK of an unsigned number that is stored as text is not translated.
+        Kind::Sqlite if from.is_mysql() => &["--accept=omitted-integrity:on wide"],
+        _ => &enum_order,
+    };
+    lab.copy(&target, &back, lost).await;
     let mode = if from.same_engine(to) {
         CompareMode::Exact
     } else {
