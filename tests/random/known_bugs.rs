@@ -53,12 +53,6 @@ pub const KNOWN_BEHAVIOR_BUGS: &[KnownBug] = &[
         symptoms: "ST3003 dead end",
     },
     KnownBug {
-        summary: "a unique key on a prefix covers the whole value, and permits more rows",
-        trigger: "unique-prefix between-engines !long|to-sqlite unique-key|edge-value",
-        example: "mariadb postgres binary-collation/unique-prefix",
-        symptoms: "unique-key",
-    },
-    KnownBug {
         summary: "an integer primary key becomes SQLite's rowid, which replaces NULL by a new key",
         trigger: "integer primary-key between-engines to-sqlite unique-key|constraint|default-value",
         example: "postgres sqlite int/primary-key",

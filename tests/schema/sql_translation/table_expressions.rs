@@ -215,6 +215,21 @@ async fn unique_prefix_of_a_long_value() {
     assert_enforced(Kind::Mariadb, &[Kind::Postgres], &schema, &inserts).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn unique_prefix_of_a_short_value() {
+    let schema = [
+        "CREATE TABLE t (n int, code varchar(9), UNIQUE (n, code(3)))",
+        "INSERT INTO t VALUES (1, 'abcd')",
+    ];
+    let inserts = [
+        ("VALUES (1, 'abd')", true),
+        ("VALUES (2, 'abcd')", true),
+        ("VALUES (1, 'abce')", false),
+    ];
+    let targets = [Kind::Postgres, Kind::Sqlite];
+    assert_enforced(Kind::Mariadb, &targets, &schema, &inserts).await;
+}
+
 /// Inserts a row in a session that is five hours ahead of UTC. Each column is paired with the hours
 /// by which its new value must be ahead of the value that was copied.
 async fn assert_clock_defaults(from: Kind, to: Kind, columns: &[(&str, u8)]) {

@@ -4,7 +4,10 @@
 use std::collections::BTreeMap;
 
 use crate::engine::{Dialect, MappingContext, MappingDiagnostics, identifiers};
-use crate::schema::{Column, Engine, ForeignKey, Omission, TableSchema};
+use crate::schema::{
+    CanonicalType, Column, Engine, ForeignKey, Index, IndexColumn, Omission, PartialIndex,
+    TableSchema,
+};
 
 /// An index from each table name to the tables that reference it through a foreign key.
 pub struct ReferencingTables<'a>(BTreeMap<String, Vec<&'a TableSchema>>);
@@ -118,24 +121,72 @@ pub(crate) fn drop_special_indexes(
     }
 }
 
-/// Converts prefix indexes to indexes on the full column values.
-pub(crate) fn drop_prefixes(
+/// Returns whether the column of a key part holds text or bytes, to which `substr` applies.
+pub(crate) fn is_string(part: &IndexColumn, table: &TableSchema) -> bool {
+    table.column(&part.name).is_some_and(|column| {
+        matches!(
+            column.canonical,
+            CanonicalType::Text { .. } | CanonicalType::Bytes { .. }
+        )
+    })
+}
+
+/// Returns the index with `substr` expressions in place of its prefixes.
+pub(crate) fn with_substrings(index: &Index, table: &TableSchema, to: Engine) -> Index {
+    let key = |part: &IndexColumn| {
+        let name = to.facts().lexis.quoted(&part.name);
+        let order = if part.descending { " DESC" } else { "" };
+        let column = table.column(&part.name);
+        match part.prefix.filter(|_| is_string(part, table)) {
+            Some(length) if column.is_some_and(|column| to.dialect().folds_case(column)) => {
+                format!("lower(substr({name}, 1, {length})){order}")
+            }
+            Some(length) => format!("substr({name}, 1, {length}){order}"),
+            None => name + order,
+        }
+    };
+    Index {
+        columns: Vec::new(),
+        partial: Some(PartialIndex {
+            keys: index.columns.iter().map(key).collect(),
+            ..PartialIndex::default()
+        }),
+        ..index.clone()
+    }
+}
+
+/// Converts prefix indexes to indexes on the full column values, which queries can use. For each
+/// unique one, appends an expression index that keeps the prefixes unique.
+pub(crate) fn replace_prefixes(
     source: &TableSchema,
     table: &mut TableSchema,
+    to: Engine,
     mapping: &mut MappingDiagnostics,
 ) {
-    for index in &mut table.indexes {
-        let prefixed = index.columns.iter().any(|part| part.prefix.is_some());
-        if prefixed && index.unique {
-            mapping.notes.push(format!(
+    let mut added = Vec::new();
+    for index in table.indexes.iter().filter(|index| index.unique) {
+        let prefixed = Vec::from_iter(index.columns.iter().filter(|part| part.prefix.is_some()));
+        if prefixed.iter().any(|part| !is_string(part, table)) {
+            let note = format!(
                 "unique index {} of {} covers whole values on the target instead of a prefix",
                 index.name, source.name
-            ));
-        }
-        for part in &mut index.columns {
-            part.prefix = None;
+            );
+            mapping.omit(Omission::index(source, index, note));
+        } else if !prefixed.is_empty() {
+            added.push(Index {
+                name: format!("{}_{}_prefix", table.name, index.name),
+                ..with_substrings(index, table, to)
+            });
         }
     }
+    for part in table
+        .indexes
+        .iter_mut()
+        .flat_map(|index| &mut index.columns)
+    {
+        part.prefix = None;
+    }
+    table.indexes.extend(added);
 }
 
 /// Adapts foreign keys to what the target supports. Schemas and tables must already have their

@@ -6,8 +6,7 @@ use std::collections::BTreeMap;
 use crate::engine::mapping::{column_defaults, foreign_key_types, indexes_and_keys};
 use crate::engine::{MappingContext, MappingDiagnostics, identifiers};
 use crate::schema::{
-    CanonicalType, Column, ColumnDefault, Engine, Index, IndexColumn, Omission, PartialIndex,
-    TableSchema,
+    CanonicalType, Column, ColumnDefault, Engine, Index, IndexColumn, Omission, TableSchema,
 };
 
 /// PostgreSQL's limit for `varchar(n)`.
@@ -133,10 +132,6 @@ fn is_long(column: &Column) -> bool {
     }
 }
 
-fn is_citext(column: &Column) -> bool {
-    Engine::Postgres.dialect().folds_case(column)
-}
-
 /// Replaces prefix indexes, which PostgreSQL lacks. A short column is indexed in full, and a long one
 /// through `substr`. Queries on the column cannot use that key, so an index that starts with it is
 /// created only to enforce uniqueness.
@@ -149,15 +144,6 @@ fn map_prefix_indexes(
     let needs_prefix = |part: &IndexColumn| {
         part.prefix.is_some() && source.column(&part.name).is_some_and(is_long)
     };
-    let is_string = |part: &IndexColumn| {
-        table.column(&part.name).is_some_and(|column| {
-            matches!(
-                column.canonical,
-                CanonicalType::Text { .. } | CanonicalType::Bytes { .. }
-            )
-        })
-    };
-    let ignores_case = |part: &IndexColumn| table.column(&part.name).is_some_and(is_citext);
     indexes.retain_mut(|index| {
         if !index.columns.iter().any(needs_prefix) {
             return true;
@@ -169,7 +155,7 @@ fn map_prefix_indexes(
             || index
                 .columns
                 .iter()
-                .any(|part| needs_prefix(part) && !is_string(part))
+                .any(|part| needs_prefix(part) && !indexes_and_keys::is_string(part, table))
         {
             let note = format!(
                 "index {} of {} is not created: PostgreSQL has no prefix indexes, and the \
@@ -179,32 +165,16 @@ fn map_prefix_indexes(
             mapping.omit(Omission::index(source, index, note));
             return false;
         }
-        let key = |part: IndexColumn| {
-            let name = Engine::Postgres.facts().lexis.quoted(&part.name);
-            let order = if part.descending { " DESC" } else { "" };
-            match part
-                .prefix
-                .filter(|_| needs_prefix(&part) || (index.unique && is_string(&part)))
-            {
-                Some(length) if ignores_case(&part) => {
-                    format!("lower(substr({name}, 1, {length})){order}")
-                }
-                Some(length) => format!("substr({name}, 1, {length}){order}"),
-                None => name + order,
+        for part in &mut index.columns {
+            if !index.unique && !needs_prefix(part) {
+                part.prefix = None;
             }
-        };
-        let keys = std::mem::take(&mut index.columns)
-            .into_iter()
-            .map(key)
-            .collect();
-        index.partial = Some(PartialIndex {
-            keys,
-            ..PartialIndex::default()
-        });
+        }
+        *index = indexes_and_keys::with_substrings(index, table, Engine::Postgres);
         true
     });
     table.indexes = indexes;
-    indexes_and_keys::drop_prefixes(source, table, mapping);
+    indexes_and_keys::replace_prefixes(source, table, Engine::Postgres, mapping);
 }
 
 /// Makes index names unique per schema, because PostgreSQL keeps indexes and tables in one

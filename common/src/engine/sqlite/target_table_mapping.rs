@@ -34,7 +34,11 @@ pub(crate) fn finish_tables(
         }
         column_defaults::map_defaults(source, table, context, mapping);
         indexes_and_keys::drop_special_indexes(source, table, context, mapping);
-        indexes_and_keys::drop_prefixes(source, table, mapping);
+        let counted = table.indexes.len();
+        indexes_and_keys::replace_prefixes(source, table, Engine::Sqlite, mapping);
+        for index in &table.indexes[counted..] {
+            *uses_of.entry(index.name.to_lowercase()).or_default() += 1;
+        }
         for index in &mut table.indexes {
             let uses = uses_of.get(&index.name.to_lowercase());
             let is_reserved = index.name.to_lowercase().starts_with("sqlite_");

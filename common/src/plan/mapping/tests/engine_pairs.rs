@@ -306,12 +306,13 @@ fn unsupported_indexes_are_noted() {
         .iter()
         .map(|index| index.name.as_str())
         .collect();
-    assert_eq!(names, ["uq"]);
+    assert_eq!(names, ["uq", "t_uq_prefix"]);
+    let keys = target.indexes[1].key_clause(|part| part.name.clone());
+    assert_eq!(keys.as_deref(), Some("(substr(\"short\", 1, 5))"));
     assert_eq!(target.indexes[0].columns[0].prefix, None);
     for expected in [
         "by_prefix",
         "words",
-        "whole values",
         "bytewise",
         "unique key on short",
         "NOT ENFORCED CHECK constraints",
