@@ -76,12 +76,6 @@ pub const KNOWN_BEHAVIOR_BUGS: &[KnownBug] = &[
         example: "mariadb postgres timestamp/not-null",
         symptoms: "constraint",
     },
-    KnownBug {
-        summary: "a CHECK constraint that ignores case permits any text that is not ASCII",
-        trigger: "latin1 check-list to-postgres edge-value",
-        example: "mariadb postgres latin1/check-list",
-        symptoms: "edge-value",
-    },
 ];
 
 #[test]

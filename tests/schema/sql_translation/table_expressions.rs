@@ -8,7 +8,8 @@ use super::session::Session;
 
 async fn copy_and_verify(lab: &TestEnv, source: &Database, to: Kind) -> Database {
     let target = lab.database(to, "expressions_copy").await;
-    lab.copy(source, &target, &[ACCEPT_CASE]).await;
+    let accepted = [ACCEPT_CASE, "--accept=omitted-integrity:folded on t"];
+    lab.copy(source, &target, &accepted).await;
     let verified = Sterna::new(lab.dir.path(), &["verify", &source.url, &target.url])
         .run()
         .await;
@@ -86,7 +87,7 @@ async fn checks_that_ignore_case() {
     ] {
         let create = format!(
             "CREATE TABLE t (status text COLLATE {collation}, code text COLLATE {collation}, \
-             CHECK (status IN ('open', 'Closed') AND code LIKE 'a%'))"
+             CONSTRAINT folded CHECK (status IN ('open', 'Closed') AND code LIKE 'a%'))"
         );
         let insert = format!("INSERT INTO t VALUES ('{stored}', 'a')");
         assert_enforced(from, &[Kind::Postgres], &[&create, &insert], &inserts).await;

@@ -52,10 +52,14 @@ pub(crate) fn map_check_constraints(
                         source.full_name(),
                         describe_check(&check)
                     );
-                    let caveats = translated.caveats.iter();
-                    mapping
-                        .notes
-                        .extend(caveats.map(|it| format!("{title} is migrated, but {it}")));
+                    let note = |caveat: &String| format!("{title} is migrated, but {caveat}");
+                    mapping.notes.extend(translated.caveats.iter().map(note));
+                    if let Some(caveat) = &translated.exemption {
+                        mapping.omissions.push(Omission {
+                            kind: "non-ASCII part of check".to_owned(),
+                            ..Omission::check(source, &check, note(caveat))
+                        });
+                    }
                     translated.sql
                 }
                 Err(reason) => {

@@ -127,8 +127,13 @@ impl Consequence {
     pub fn of_kind(kind: &str) -> Consequence {
         match kind {
             SchemaObject::ROW_SECURITY | "security label" => Consequence::Protection,
-            "check" | "primary key" | "check constraint" | "constraint" | "foreign key"
-            | "primary key of" => Consequence::Integrity,
+            "check"
+            | "primary key"
+            | "check constraint"
+            | "constraint"
+            | "foreign key"
+            | "primary key of"
+            | "non-ASCII part of check" => Consequence::Integrity,
             "parent of"
             | "MERGE engine of"
             | "per-group counter of"

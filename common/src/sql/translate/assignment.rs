@@ -37,7 +37,8 @@ impl<'a> Context<'a> {
         if let Some(caveat) = intolerable {
             return refuse(caveat);
         }
-        caveats.extend(self.exemption_caveat());
+        let exemption = self.exemption_caveat();
+        caveats.extend(exemption.clone());
         caveats.extend(std::mem::take(&mut self.notes));
         let is_plain = |clock: &Clock| {
             clock.shifts.is_empty() && (clock.zone != Zone::Utc || self.target_is_dynamic())
@@ -58,6 +59,7 @@ impl<'a> Context<'a> {
             sql: value.sql,
             columns: self.columns_read,
             caveats,
+            exemption,
             is_current_timestamp,
         })
     }

@@ -101,6 +101,8 @@ pub struct TranslatedExpression {
     pub columns: Vec<String>,
     /// The caveats that the [`Purpose`] tolerates.
     pub caveats: Vec<String>,
+    /// The one of `caveats` by which a constraint permits values that the source rejects.
+    pub exemption: Option<String>,
     /// Whether a default is equivalent to the target's `CURRENT_TIMESTAMP`.
     pub is_current_timestamp: bool,
 }

@@ -326,6 +326,31 @@ fn unsupported_indexes_are_noted() {
 }
 
 #[test]
+fn a_check_that_passes_non_ascii_text_needs_acceptance() {
+    use crate::schema::CheckConstraint;
+    use crate::schema::inventory::Consequence;
+
+    for (collation, expected) in [
+        ("utf8mb4_general_ci", Some(Consequence::Integrity)),
+        ("utf8mb4_bin", None),
+    ] {
+        let mut status = column("status", "text", TEXT);
+        status.collation = Some(collation.into());
+        let mut source = table("t", vec![status], &[]);
+        source.checks.push(CheckConstraint {
+            name: "known".into(),
+            expression: "`status` in ('open','closed')".into(),
+        });
+        let mapped =
+            map_with(&[&source], Engine::Mysql, Engine::Postgres, |_| {}).expect("mappable");
+        assert_eq!(mapped.tables[0].0.checks.len(), 1, "{collation}");
+        let omission = mapped.omissions.iter().find(|it| it.name == "known on t");
+        let consequence = omission.and_then(|it| it.to_item().consequence());
+        assert_eq!(consequence, expected, "{collation}");
+    }
+}
+
+#[test]
 fn auto_increment_is_kept_where_supported() {
     let mut id = column(
         "id",
