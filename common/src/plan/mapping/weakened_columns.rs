@@ -81,7 +81,7 @@ fn report_enum_order(
         }
         let (table, declared) = (source.full_name(), &from.native_type);
         let note = format!(
-            "{table}.{} becomes {}, so ORDER BY and comparisons use the text of its labels instead \
+            "{table}.{} becomes {}, so ORDER BY uses the text of its labels instead \
              of their order in {declared}",
             from.name, to.native_type
         );
