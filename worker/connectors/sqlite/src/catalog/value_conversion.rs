@@ -239,11 +239,12 @@ pub(crate) fn read_canonical<'c>(
             parse::<u64>(cell).map(|_| SqliteValueRef::Blob(cell))
         }
         T::Bool | T::Int { .. } | T::Year | T::Bit { .. } => Ok(SqliteValueRef::Int(parse(cell)?)),
+        // As text, NaN sorts after all numbers, as it does on PostgreSQL.
+        T::Decimal { .. } | T::Numeric if matches!(cell, b"NaN") => Ok(SqliteValueRef::Text(cell)),
         T::Decimal { .. } if affinity == Affinity::Numeric => {
             Ok(read_number(cell).unwrap_or(SqliteValueRef::Blob(cell)))
         }
         T::Decimal { .. } => read_number(cell),
-        T::Numeric if matches!(cell, b"NaN") => Ok(SqliteValueRef::Text(cell)),
         T::Numeric if cell.ends_with(b"Infinity") => Ok(SqliteValueRef::Real(parse(cell)?)),
         T::Numeric => read_number(cell),
         _ if affinity.is_numeric() => read_numeric_affinity_text(cell),
