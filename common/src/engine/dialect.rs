@@ -222,6 +222,11 @@ pub trait Dialect: Sync {
         self.folds_case(column).then_some(CaseRules::Language)
     }
 
+    /// Copies to the columns the collations that only the table's `native_ddl` states.
+    fn record_collations(&self, table: &mut TableSchema) {
+        let _ = table;
+    }
+
     /// Returns the text type that ignores case, if the engine has one.
     fn case_insensitive_type(&self) -> Option<&'static str> {
         None

@@ -273,6 +273,14 @@ impl Dialect for SqliteDialect {
             .then_some(CaseRules::Ascii)
     }
 
+    fn record_collations(&self, table: &mut TableSchema) {
+        for position in 0..table.columns.len() {
+            if sql_dialect::declares_nocase(table, &table.columns[position].name) {
+                table.columns[position].collation = Some("NOCASE".to_owned());
+            }
+        }
+    }
+
     fn equates(&self, column: &Column) -> bool {
         let native = column.native_type.to_ascii_lowercase();
         let collation = column.collation.as_deref();

@@ -66,7 +66,10 @@ pub(crate) fn changed_sensitivity(
         let definition = found.unwrap_or(&table.target);
         for (row, target) in rows.columns.iter().zip(&table.target.columns) {
             let before = ignores_case(from, rows, table.rule.as_ref(), row);
-            let after = ignores_case(to, definition, None, target);
+            // The plan does not adopt the columns of a dynamically typed target.
+            let mut columns = definition.columns.iter();
+            let own = columns.find(|own| to.facts().names.alike(&own.name, &target.name));
+            let after = ignores_case(to, definition, None, own.unwrap_or(target));
             if before == after
                 || !matches!(row.canonical, CanonicalType::Text { .. })
                 || (before && !is_text(to, target))

@@ -390,6 +390,7 @@ async fn existing_target_tables(
     let is_filled = |table: &TableSchema| names.contains(&table.name.to_ascii_lowercase());
     let mut own: Vec<TableSchema> = inspected.into_iter().filter(is_filled).collect();
     for table in &mut own {
+        to.dialect().record_collations(table);
         table.native_ddl = None;
     }
     Ok(Some((own, Vec::new())))
