@@ -214,10 +214,6 @@ fn expected_differences(from: Kind, to: Kind) -> Vec<&'static str> {
     if (from, to) == (Sqlite, Postgres) {
         steps.push("laravel: a key in JSON");
     }
-    // An ENUM column becomes a text column.
-    if from.is_mysql() && to == Sqlite {
-        steps.push("laravel: a status that is none");
-    }
     steps
 }
 
