@@ -11,11 +11,22 @@ use crate::faults::fixture::server_pool::Engine;
 
 const SNAKE_CASE: &str = "--name-rule=snake_case";
 
-/// Waits until the query of `condition` is valid and returns true.
+/// Waits until the query of `condition` is valid and returns true on a shared server.
 async fn until_true(database: &Database, condition: &str) {
     let query = format!("SELECT {condition}");
     until(condition, short_wait(), || async {
         (database.query_bool(&query).await == Ok(true)).then_some(())
+    })
+    .await;
+}
+
+/// Waits until a PostgreSQL table exists and has a row that contains the JSON object `values`.
+async fn until_row(database: &Database, table: &str, values: &str) {
+    let exists = format!("SELECT tablename::text FROM pg_tables WHERE tablename = '{table}'");
+    let row = format!("SELECT t::text FROM {table} t WHERE to_jsonb(t) @> '{values}'");
+    until(&row, short_wait(), || async {
+        query_strings(database, &exists).await.pop()?;
+        query_strings(database, &row).await.pop().map(drop)
     })
     .await;
 }
@@ -103,8 +114,8 @@ async fn name_rule_holds_from_copy_to_failback() {
         "UPDATE OrderLine SET NewNote = 3",
     ];
     source.exec(&changes).await;
-    until_true(target, "unit_price = 5 AND new_note = 3 FROM order_line").await;
-    until_true(target, "item_id = 1 FROM stock_item").await;
+    until_row(target, "order_line", r#"{"unit_price": 5, "new_note": 3}"#).await;
+    until_row(target, "stock_item", r#"{"item_id": 1}"#).await;
     fixture.until_ready("cutover").await;
     fixture.switch("cutover").await;
     let writes = [
@@ -112,7 +123,7 @@ async fn name_rule_holds_from_copy_to_failback() {
         "INSERT INTO stock_item VALUES (2)",
     ];
     target.exec(&writes).await;
-    until_true(target, "next_count = 5 FROM order_line WHERE line_id = 2").await;
+    until_row(target, "order_line", r#"{"line_id": 2, "next_count": 5}"#).await;
     fixture.until_ready("reverse").await;
     fixture.switch("reverse").await;
     let returned = "SELECT concat(NextCount) FROM OrderLine JOIN StockItem ON ItemID = LineID \
