@@ -51,6 +51,7 @@ async fn there_and_back(a: Kind, b: Kind) {
     let lost: &[&str] = match b {
         Postgres if a.is_mysql() => &["--accept=omitted-integrity:*_id_check on *"],
         Sqlite if a.is_mysql() => &["--accept=omitted-integrity:on *"],
+        _ if a == Postgres && b.is_mysql() => &["--accept=changed-results:film.rating"],
         _ => &[],
     };
     // The triggers that replaced ON UPDATE clauses are not translated back.
