@@ -375,7 +375,7 @@ async fn children_of_keys_that_cannot_be_reproduced_are_deferred() {
         "INSERT INTO node VALUES (1, NULL), (2, 1)",
     ]).await;
     let rules = "table=[{ name = 'member', filter = 'id > 0' }, { name = 'node', computed = [{ name = 'twice', type = 'bigint', expression = 'id * 2' }] }]";
-    let options = ["--set", rules];
+    let options = ["--set", rules, "--accept=changed-results:step.up"];
     forum.follow_with(&options).await;
     source
         .exec(&["rate", "step", "node"].map(|table| format!("DELETE FROM {table} WHERE id < 2")))
