@@ -99,7 +99,10 @@ impl Inventory {
         refused.items.truncate(NOTES_MAX);
         refused.render_notes(&mut lines);
         let flags = Vec::from_iter(flags).join(" ");
-        let fix = format!("to continue without these items, add {flags} (`accept` in a job file)");
+        let fix = format!(
+            "to continue without these items, add {flags} to the command that starts the job \
+             (`accept` in a job file)"
+        );
         Err(Failure::new(Code::LossNotAccepted, lines.join("; "))
             .fix(fix)
             .fix(REVIEW_ADVICE))
