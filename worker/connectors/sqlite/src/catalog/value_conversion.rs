@@ -89,7 +89,7 @@ pub(crate) fn write_canonical(
             out.extend_from_slice(text)
         }
         // A PostgreSQL numeric of any precision can be NaN.
-        (T::Decimal { .. }, SqliteValueRef::Text(nan @ b"NaN")) if affinity == Affinity::Text => {
+        (T::Decimal { .. }, SqliteValueRef::Text(nan @ b"NaN")) => {
             out.extend_from_slice(nan);
         }
         (T::Json, SqliteValueRef::Real(real)) if real.is_finite() => {
