@@ -22,7 +22,7 @@ async fn until_true(database: &Database, condition: &str) {
 
 /// Waits until a PostgreSQL table exists and has a row that contains the JSON object `values`.
 async fn until_row(database: &Database, table: &str, values: &str) {
-    let exists = format!("SELECT tablename::text FROM pg_tables WHERE tablename = '{table}'");
+    let exists = format!("SELECT oid::text FROM pg_class WHERE oid = to_regclass('{table}')");
     let row = format!("SELECT t::text FROM {table} t WHERE to_jsonb(t) @> '{values}'");
     until(&row, short_wait(), || async {
         query_strings(database, &exists).await.pop()?;
