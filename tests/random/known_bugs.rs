@@ -65,6 +65,12 @@ pub const KNOWN_BEHAVIOR_BUGS: &[KnownBug] = &[
         symptoms: "range",
     },
     KnownBug {
+        summary: "a default that MySQL cannot take from MariaDB is lost without acceptance",
+        trigger: "mariadb-sequence to-mysql9 counter",
+        example: "mariadb mysql9 int/mariadb-sequence",
+        symptoms: "counter",
+    },
+    KnownBug {
         summary: "a SET sorts by alphabet instead of by the positions of its members",
         trigger: "set between-engines sort",
         example: "mariadb postgres set/plain",

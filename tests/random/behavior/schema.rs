@@ -182,13 +182,14 @@ impl Table {
     /// Returns whether an accepted item names this table or one of its objects.
     pub fn is_named_by(&self, item: &str) -> bool {
         let name = format!("orderline{}", self.number);
-        item.to_lowercase().contains(&name)
+        without_name_rule(item).contains(&name)
     }
 
     /// Returns whether an accepted item names the rule's object or column, rather than `{v}`.
     pub fn is_rule_named_by(&self, item: &str) -> bool {
-        let names = ["_rule", ".ShelfCode", ".ComputedCode"];
-        self.is_named_by(item) && names.iter().any(|name| item.contains(name))
+        let names = ["rule", ".shelfcode", ".computedcode"];
+        let words = without_name_rule(item);
+        self.is_named_by(item) && names.iter().any(|name| words.contains(name))
     }
 
     /// Returns the probes, with names in backticks. Those of the rule come first, because an insert
@@ -249,6 +250,11 @@ fn quote_names(sql: &str, kind: Kind, name_rule: Option<&str>) -> String {
         };
     }
     parts.join(if kind.is_mysql() { "`" } else { "\"" })
+}
+
+/// Removes what a name rule changes, because an item may have the target's names.
+fn without_name_rule(item: &str) -> String {
+    item.to_lowercase().replace('_', "")
 }
 
 fn snake_case(name: &str) -> String {
