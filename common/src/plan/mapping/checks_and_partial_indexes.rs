@@ -38,6 +38,11 @@ pub(crate) fn map_check_constraints(
         }
         let mut checks = Vec::new();
         for check in std::mem::take(&mut table.checks) {
+            let title = format!(
+                "{}: the CHECK constraint {}",
+                source.full_name(),
+                describe_check(&check)
+            );
             let expression = match translate(
                 &check.expression,
                 Purpose::Check,
@@ -47,11 +52,6 @@ pub(crate) fn map_check_constraints(
                 spec,
             ) {
                 Ok(translated) => {
-                    let title = format!(
-                        "{}: the CHECK constraint {}",
-                        source.full_name(),
-                        describe_check(&check)
-                    );
                     let note = |caveat: &String| format!("{title} is migrated, but {caveat}");
                     mapping.notes.extend(translated.caveats.iter().map(note));
                     if let Some(caveat) = &translated.exemption {
@@ -63,11 +63,7 @@ pub(crate) fn map_check_constraints(
                     translated.sql
                 }
                 Err(reason) => {
-                    let note = format!(
-                        "{}: the CHECK constraint {} is not migrated, because {reason}",
-                        source.full_name(),
-                        describe_check(&check)
-                    );
+                    let note = format!("{title} is not migrated, because {reason}");
                     mapping.omit(Omission::check(source, &check, note));
                     continue;
                 }
