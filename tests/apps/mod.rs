@@ -168,12 +168,14 @@ fn lost_constraint_args(from: Kind) -> &'static [&'static str] {
     }
 }
 
-/// Returns the `--accept` options for the primary keys that have no length in Rails, except on MySQL.
+/// Returns the `--accept` options for the primary keys that have no length in the source's schema.
 fn shortened_key_args(from: Kind, to: Kind) -> &'static [&'static str] {
     match (from, to) {
         (Postgres | Sqlite, Mariadb | Mysql9) => &[
             "--accept=changed-results:ar_internal_metadata.key",
             "--accept=changed-results:schema_migrations.version",
+            "--accept=changed-results:external_login_user.external_id",
+            "--accept=changed-results:lv_sessions.id",
         ],
         _ => &[],
     }

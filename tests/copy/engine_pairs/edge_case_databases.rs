@@ -166,6 +166,16 @@ impl EdgeCaseSource {
         let globs = self.globs.iter();
         let mut args = Vec::from_iter(globs.flat_map(|glob| ["-x", glob.as_str()]));
         args.extend(self.accept_args());
+        if self.source.kind.is_mysql() && self.target_kind == Sqlite {
+            // Only text holds all digits of these numbers.
+            args.extend([
+                "--cast=bigint*unsigned=DECIMAL_TEXT(20,0)",
+                "--cast=decimal(30,30)=DECIMAL_TEXT(30,30)",
+                "--cast=decimal(38,10)=DECIMAL_TEXT(38,10)",
+                "--cast=decimal(65,0)=DECIMAL_TEXT(65,0)",
+                "--cast=decimal(65,30)=DECIMAL_TEXT(65,30)",
+            ]);
+        }
         args
     }
 
