@@ -194,7 +194,7 @@ async fn another_locale_is_reported_for_a_copy_and_a_restore() {
     let turkish = source.url.replace(&source.name, &name);
     let copy = Sterna::new(env.dir.path(), &["clone", &source.url, &turkish]);
     let refused = copy.run().await;
-    let flag = "add --accept changed-results:login (";
+    let flag = "add --accept changed-results:login to the command";
     assert!(
         refused.code == 8 && refused.stderr.contains(flag),
         "{refused}"
