@@ -242,7 +242,8 @@ async fn every_mysql_type_round_trips() {
     let again = full_scan(&inspected.tables[0], CellForm::Canonical);
     assert_eq!(digest(&target, again).await.expect("read").rows, 3);
     let sql = "SELECT name FROM sqlite_master WHERE type = 'index' AND sql IS NOT NULL ORDER BY 1";
-    assert_eq!(query_column(&to, sql).await, ["by_v", "uniq"]);
+    let expected = ["by_v", "every `type`_uniq_prefix", "uniq"];
+    assert_eq!(query_column(&to, sql).await, expected);
 }
 
 /// Plans the copy of one MySQL table to SQLite.
