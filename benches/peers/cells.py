@@ -84,8 +84,8 @@ def sterna(*options, verify=True):
         command = [bench.sterna, "clone", source, target, "--progress", "none", "--state-dir", state, "-o", "json",
                    *options, *([] if verify else ["--verify", "none"])]
         if bench.source.engine == "mariadb" and bench.target.engine != "mariadb":
-            # The text keys of `employees` ignore case only on the source.
-            command.append("--accept=changed-results:case-sensitivity")
+            # The peers create case-sensitive columns too.
+            command.append("--case-insensitive=off")
         peak_kib = bench.folder / "peak"
         status = json.loads(shell(f"/usr/bin/time -f %M -o {peak_kib} {words(command)}"))
         return Outcome(int(peak_kib.read_text()) // 1024, status["report"]["verified"] if verify else None)

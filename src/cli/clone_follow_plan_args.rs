@@ -59,7 +59,8 @@ pub struct JobArgs {
     #[arg(long, value_name = "ZONE", value_parser = Zone::parse, allow_hyphen_values = true)]
     #[arg(help_heading = heading::MAPPING)]
     pub time_zone: Option<Zone>,
-    /// Map the text columns that ignore letter case to this type, such as citext
+    /// Between engines, `off` makes the text columns that ignore letter case case-sensitive; `citext`
+    /// also converts the SQLite columns of which only a unique key ignores case
     #[arg(long, value_name = "TYPE", help_heading = heading::MAPPING)]
     pub case_insensitive: Option<String>,
     /// Decode the text of a SQL_ASCII database, or of latin1 columns, from this encoding; with a

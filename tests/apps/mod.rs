@@ -125,7 +125,6 @@ async fn moves(from: Kind, targets: &[Kind]) {
             cast_args(from, to),
             lost_constraint_args(from),
             shortened_key_args(from, to),
-            &[ACCEPT_CASE],
         ]
         .concat();
         lab.copy(&source, &created, &args).await;

@@ -136,7 +136,7 @@ async fn translated_expressions_of_new_tables_are_evaluated() {
         CREATE TABLE land (code char(2) PRIMARY KEY); INSERT INTO land VALUES ('US');
         CREATE TABLE v (land char(2) REFERENCES land (code)); INSERT INTO v VALUES ('US'), ('us')";
     let job = Migration::new((Mariadb, source), (Postgres, "")).await;
-    let report = job.assess(&[]).await;
+    let report = job.assess(&["--case-insensitive=off"]).await;
     assert_eq!(
         violations(&report),
         [

@@ -1,6 +1,5 @@
 //! Built-in conversions in the copy, verification, CDC and reverse replication.
 
-use test_support::test_env::ACCEPT_CASE;
 use test_support::test_env::Kind::{Mariadb, Postgres, Sqlite};
 use test_support::test_env::shared_postgres;
 
@@ -219,6 +218,16 @@ async fn sqlite_conversions_are_reversed_after_a_cutover() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_assessment_expects_a_failback_of_durations() {
+    let source = "CREATE TABLE t (id int PRIMARY KEY, took DATETIME);
+        INSERT INTO t VALUES (1, '1970-01-01 00:00:05.120000')";
+    let target = "CREATE TABLE t (id bigint PRIMARY KEY, took interval)";
+    let job = Migration::new((Sqlite, source), (Postgres, target)).await;
+    let report = job.assess(&TRUNCATE).await;
+    assert!(!report.to_string().contains("no-failback"), "{report}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn text_goes_into_a_json_column_of_mariadb_and_back() {
     let source = r#"PRAGMA journal_mode = WAL;
         CREATE TABLE t (id INTEGER PRIMARY KEY, doc TEXT NOT NULL);
@@ -420,7 +429,7 @@ async fn characters_with_two_codes_are_converted_outside_keys() {
         let source = job.env.database(Mariadb, "refused").await;
         source.script(&script).await;
         let target = job.env.database(Postgres, "refused_copy").await;
-        let refused = job.env.clone(&source, &target, &[ACCEPT_CASE]).run().await;
+        let refused = job.env.clone(&source, &target, &[]).run().await;
         assert!(
             refused.code != 0 && refused.stderr.contains("ST4002"),
             "{refused}"

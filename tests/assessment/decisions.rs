@@ -1,7 +1,6 @@
 //! The assessment asks once per kind, and activates what preserves the application's behavior.
 
 use serde_json::Value;
-use test_support::test_env::ACCEPT_CASE;
 use test_support::test_env::Kind::{Mariadb, Postgres, Sqlite};
 
 use super::fixture::{Migration, assert_true};
@@ -34,13 +33,11 @@ async fn written_job_preserves_behavior_and_a_plain_clone_warns() {
     let job = Migration::new((Mariadb, source), (Postgres, "")).await;
     let accept = "--accept=changed-results:t.sum";
     let report = job.assess(&["--partition-size", "64KiB", accept]).await;
-    // Without the job file's fix, the unique key would need acceptance.
-    assert_eq!(report["exit_code"], 8);
+    assert_eq!(report["exit_code"], 0);
     assert_eq!(
         decisions(&report),
         [
             "boolean fix t.live,t.seen",
-            "case-insensitive fix t.name",
             "generated-column note t.sum",
             "omitted-definition note generated column t.sum",
         ]
@@ -57,7 +54,7 @@ async fn written_job_preserves_behavior_and_a_plain_clone_warns() {
     .await;
 
     let plain = job
-        .run("clone", &["--target-mode", "recreate", accept, ACCEPT_CASE])
+        .run("clone", &["--target-mode", "recreate", accept])
         .await;
     assert!(
         plain.code == 0 && plain.stderr.contains("--write-job"),
@@ -75,12 +72,8 @@ async fn written_job_preserves_behavior_and_a_plain_clone_warns() {
         )
         .await;
     let found = decisions(&managed.json());
-    for expected in [
-        "case-insensitive choice t.name",
-        "own-schema note schema_migrations",
-    ] {
-        assert!(found.iter().any(|it| it == expected), "{found:?}");
-    }
+    let expected = "own-schema note schema_migrations";
+    assert!(found.iter().any(|it| it == expected), "{found:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -114,14 +107,19 @@ async fn settings_with_a_drawback_are_choices() {
         INSERT INTO t VALUES ('t', 'É', char(97, 0), char(0)), ('f', 'é', '', '');
         CREATE TABLE u (day DATE, ok BOOLEAN); INSERT INTO u VALUES ('2024-01-01', 1), ('', 2)";
     let job = Migration::new((Sqlite, source), (Postgres, "")).await;
-    let report = job.assess(&[ACCEPT_CASE]).await;
+    let folded = job.run("check", &["--data"]).await;
+    assert!(
+        folded.code != 0 && folded.stdout.contains("unique key"),
+        "{folded}"
+    );
+    let report = job.assess(&["--case-insensitive=off"]).await;
     assert_eq!(
         decisions(&report),
         [
             "nul-in-text choice t.a,t.b",
             "type-change choice t.a,t.b",
             "boolean-words choice t.flag",
-            "case-insensitive choice t.name",
+            "case-insensitive note t.name",
             "declared-type note u.day,u.ok",
             "like-case note t.flag,t.name,t.a,t.b,u.day",
             "replica-identity fix t,u",

@@ -136,7 +136,9 @@ async fn own_column_keeps_its_zone_when_the_precision_changes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_outside_utc_needs_a_decision_for_affected_columns() {
     let source = "CREATE TABLE shifted (at timestamptz); INSERT INTO shifted VALUES ('2024-01-01 00:00Z');
-        CREATE TABLE filled (at timestamp DEFAULT CURRENT_TIMESTAMP); CREATE TABLE plain (at timestamp)";
+        CREATE TABLE filled (at timestamp DEFAULT CURRENT_TIMESTAMP); CREATE TABLE plain (at timestamp);
+        CREATE TABLE dated (day date DEFAULT CURRENT_DATE); CREATE TABLE shown (day date);
+        CREATE VIEW today AS SELECT day FROM shown WHERE day = CURRENT_DATE";
     let job = Migration::new((Postgres, source), (Mariadb, "")).await;
     let name = &job.source.name;
     let set_zone = format!("ALTER DATABASE {name} SET TimeZone = 'Asia/Tokyo'");
@@ -148,6 +150,8 @@ async fn a_server_outside_utc_needs_a_decision_for_affected_columns() {
     for (table, words) in [
         ("shifted", ["ST1009", "--time-zone"]),
         ("filled", ["ST2011", "changed-results:"]),
+        ("dated", ["ST2011", "changed-results:dated.day"]),
+        ("shown", ["ST2011", "changed-results:today"]),
     ] {
         let refused = clone(&["-t", table]).await;
         assert!(

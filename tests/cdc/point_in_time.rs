@@ -6,7 +6,6 @@ use std::time::Duration;
 use test_support::oracle::row_diff;
 use test_support::processes::fault_hold::FaultHold;
 use test_support::processes::sterna_command::Sterna;
-use test_support::test_env::ACCEPT_CASE;
 use test_support::wait::{secs, until};
 use test_support::workload::audit::{AuditSample, assert_consistent};
 use test_support::workload::{Workload, WorkloadOptions};
@@ -29,7 +28,7 @@ fn command(fixture: &CdcFixture, state: &str) -> Sterna {
     };
     sterna
         .args(&["--state-dir", &dir.file(state), "--progress", "none"])
-        .args(&["-o", "json", "--partition-size", "128KiB", ACCEPT_CASE])
+        .args(&["-o", "json", "--partition-size", "128KiB"])
 }
 
 /// Checks a copy that starts and ends while the workload runs.

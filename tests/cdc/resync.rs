@@ -5,7 +5,7 @@ use serde_json::Value;
 use test_support::oracle::row_diff;
 use test_support::processes::fault_hold::FaultHold;
 use test_support::processes::sterna_command::{Sterna, TestDir};
-use test_support::test_env::{ACCEPT_CASE, Database, Kind};
+use test_support::test_env::{Database, Kind};
 use test_support::workload::{Workload, WorkloadOptions};
 
 use super::fixture::change_log::{SLOT, lose_log};
@@ -397,7 +397,6 @@ async fn adopts_a_loaded_target(from: Engine, to: Engine) {
                 &state,
                 "--progress",
                 "plain",
-                ACCEPT_CASE,
             ],
         )
     };

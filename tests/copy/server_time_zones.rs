@@ -3,6 +3,7 @@
 use test_support::processes::sterna_command::{TestDir, clone, short_wait};
 use test_support::servers::mariadb::MariadbServer;
 use test_support::servers::postgres::PgServer;
+use test_support::test_env::{Database, Kind};
 
 /// The first sale is in February in UTC, and the last two are in the hour that Berlin repeats.
 const SALES: &str = "
@@ -90,7 +91,7 @@ async fn postgres_needs_the_zone_of_the_source_or_acceptance() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn mariadb_expressions_that_depend_on_the_zone_need_acceptance() {
+async fn mariadb_expressions_use_the_zone_of_the_server_or_need_acceptance() {
     let server = MariadbServer::start(&["--default-time-zone=+09:00"]).await;
     let (source, target) = (server.create("shop").await, server.create("copy").await);
     let tables = [
@@ -107,14 +108,32 @@ async fn mariadb_expressions_that_depend_on_the_zone_need_acceptance() {
         let create = format!("CREATE TABLE {name} (id int PRIMARY KEY, at timestamp NULL, {rest})");
         server.exec("shop", &[&create]).await;
     }
-    let refused = clone(&TestDir::new(), &source, &target).run().await;
-    assert_ne!(refused.code, 0, "{refused}");
-    for (name, _) in tables {
-        let is_named = refused.stderr.contains(&format!("changed-results:{name}"));
-        assert_eq!(is_named, name != "harmless", "{name}: {refused}");
+    let morning = "INSERT INTO indexed_day (id, at) VALUES (1, '2026-03-01 08:00')";
+    server
+        .exec("shop", &["SET time_zone = '+09:00'", morning])
+        .await;
+    for (options, unnamed) in [
+        (&[][..], &["harmless", "indexed_day"][..]),
+        (&["--follow"], &["harmless"]),
+    ] {
+        let dir = TestDir::new();
+        let refused = clone(&dir, &source, &target).args(options).run().await;
+        assert_ne!(refused.code, 0, "{refused}");
+        for (name, _) in tables {
+            let is_named = refused.stderr.contains(&format!("changed-results:{name}"));
+            assert_eq!(is_named, !unnamed.contains(&name), "{name}: {refused}");
+        }
     }
     clone(&TestDir::new(), &source, &target)
-        .args(&["--accept", "changed-results:*_day"])
+        .args(&["--accept", "changed-results:{stored,checked}_day"])
         .ok()
         .await;
+    let copy = Database {
+        kind: Kind::Mariadb,
+        url: target,
+        name: "copy".to_owned(),
+    };
+    // The index answers this query, whatever the zone of the session is.
+    let search = "SELECT count(*) = 1 FROM indexed_day FORCE INDEX (day) WHERE day = '2026-03-01'";
+    assert_eq!(copy.query_bool(search).await, Ok(true));
 }

@@ -6,7 +6,6 @@ use test_support::processes::admin_client::{AdminQuery, query_admin};
 use test_support::processes::sterna_command::{
     CommandOutput, Sterna, SternaProcess, TestDir, short_wait,
 };
-use test_support::test_env::ACCEPT_CASE_LINE;
 use test_support::wait::{secs, until};
 
 /// A running `sterna clone` process with a CDC job named `shop`.
@@ -38,10 +37,8 @@ impl CutoverFixture {
         env: &[(&str, String)],
         options: &[&str],
     ) -> CutoverFixture {
-        let is_same_engine = source.split(':').next() == target.split(':').next();
-        let accept = if is_same_engine { "" } else { ACCEPT_CASE_LINE };
         let job = format!(
-            "{accept}version = 1\nname = \"shop\"\n[source]\nurl = \"{source}\"\n[target]\nurl = \"{target}\"\n\
+            "version = 1\nname = \"shop\"\n[source]\nurl = \"{source}\"\n[target]\nurl = \"{target}\"\n\
              [follow]\nmode = \"live\"\n[cutover]\nmax_write_stop = \"200s\"\n{hooks}"
         );
         let (file, state) = (dir.file("job.toml"), dir.file("state"));

@@ -208,7 +208,9 @@ async fn mysql_only_defaults_are_translated_or_reported() {
     let own = "CREATE TABLE d (id int PRIMARY KEY, a binary(16) DEFAULT (uuid_to_bin(uuid())), \
                b int DEFAULT (is_uuid('x')))";
     source.exec(&[own]).await;
-    let ended = lab.copy(&source, &target, &[]).await;
+    let ended = lab
+        .copy(&source, &target, &["--accept=changed-results:d.b"])
+        .await;
     assert!(ended.stdout.contains("d.b: the default"), "{ended}");
     target.exec(&["INSERT INTO d (id) VALUES (1), (2)"]).await;
     assert_eq!(

@@ -41,40 +41,16 @@ pub const KNOWN_BUGS: &[KnownBug] = &[KnownBug {
 /// trigger avoids the table.
 pub const KNOWN_BEHAVIOR_BUGS: &[KnownBug] = &[
     KnownBug {
-        summary: "a column outside unique keys becomes case-sensitive without acceptance",
-        trigger: "ignores-case between-engines !case-insensitive sort|range|variant-lookup",
-        example: "mariadb postgres varchar/plain",
-        symptoms: "variant-lookup",
-    },
-    KnownBug {
-        summary: "a row that violates the source's CHECK constraint stops a copy to another server",
-        trigger: "check-disabled|check-ignored !same-engine !to-sqlite",
-        example: "sqlite postgres int/check-ignored",
+        summary: "a row that violates the source's CHECK constraint stops a copy to MySQL",
+        trigger: "check-disabled|check-ignored to-mysql9",
+        example: "sqlite mysql9 int/check-ignored",
         symptoms: "ST3003 dead end",
     },
     KnownBug {
-        summary: "an integer primary key becomes SQLite's rowid, which replaces NULL by a new key",
-        trigger: "integer primary-key between-engines to-sqlite unique-key|constraint|default-value",
-        example: "postgres sqlite int/primary-key",
-        symptoms: "constraint",
-    },
-    KnownBug {
-        summary: "MySQL compares an ENUM with a string by alphabet, and PostgreSQL by position",
-        trigger: "postgres-enum to-mysql range",
-        example: "postgres mariadb postgres-enum/plain",
+        summary: "PostgreSQL compares an enum with a string by position, and MySQL by alphabet",
+        trigger: "mysql-enum to-postgres range|variant-lookup|variant-insert",
+        example: "mariadb postgres mysql-enum/plain",
         symptoms: "range",
-    },
-    KnownBug {
-        summary: "a default that MySQL cannot take from MariaDB is lost without acceptance",
-        trigger: "mariadb-sequence to-mysql9 counter",
-        example: "mariadb mysql9 int/mariadb-sequence",
-        symptoms: "counter",
-    },
-    KnownBug {
-        summary: "a SET sorts by alphabet instead of by the positions of its members",
-        trigger: "set between-engines sort",
-        example: "mariadb postgres set/plain",
-        symptoms: "sort",
     },
     KnownBug {
         summary: "MariaDB stores the current time for NULL in a TIMESTAMP NOT NULL column",

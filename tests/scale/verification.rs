@@ -4,7 +4,7 @@ use serde_json::Value;
 use test_support::processes::fault_hold::FaultHold;
 use test_support::processes::sterna_command::{self, CommandOutput, Sterna, TestDir, short_wait};
 use test_support::servers::postgres::PgServer;
-use test_support::test_env::{ACCEPT_CASE, Database, Kind, TestEnv};
+use test_support::test_env::{Database, Kind, TestEnv};
 use test_support::traffic::TrafficProxy;
 use test_support::wait::until;
 
@@ -133,7 +133,7 @@ async fn assert_split_and_repaired(from: Kind, to: Kind, in_key_ranges: &[&str])
     );
     let tables = create_keyed_tables(&source).await;
     let bounded_key = "--accept=changed-results:by_bytes.id";
-    let options = ["--no-governor", ACCEPT_CASE, bounded_key];
+    let options = ["--no-governor", bounded_key];
     lab.copy(&source, &target, &options).await;
     for table in tables {
         let delete = format!("DELETE FROM {table} WHERE n % 100 = 1");

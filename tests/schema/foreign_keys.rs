@@ -215,7 +215,7 @@ async fn a_replicated_row_that_violates_an_existing_key_prevents_a_cutover() {
     target.script(ADDRESSES).await;
     let (urls, options) = (
         (source.url.as_str(), target.url.as_str()),
-        ["--target-mode", "truncate"],
+        ["--target-mode", "truncate", ACCEPT_CASE],
     );
     let job = CutoverFixture::start_with(TestDir::new(), urls, "", &[], &options).await;
     source

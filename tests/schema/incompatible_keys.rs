@@ -3,7 +3,7 @@
 //! at its end.
 
 use test_support::processes::sterna_command::Sterna;
-use test_support::test_env::{ACCEPT_CASE, Database, Kind, TestEnv};
+use test_support::test_env::{Database, Kind, TestEnv};
 
 /// Returns 20 column definitions (`c1 int, c2 int, …`) and the list of their names.
 fn many_columns() -> (String, String) {
@@ -19,7 +19,6 @@ async fn copy_with_notes(lab: &TestEnv, source: &Database, to: Kind, notes: &[&s
         "--accept=omitted-integrity:*",
         "--accept=changed-results:group*",
         "--accept=changed-results:t.id",
-        ACCEPT_CASE,
     ];
     let plan = sterna("plan")
         .args(&["-o", "json"])
@@ -67,11 +66,7 @@ async fn values_too_long_for_an_index_are_reported_before_the_copy() {
             .await;
         let output = async |verb| {
             let command = Sterna::new(lab.dir.path(), &[verb, &source.url, &target.url]);
-            command
-                .args(&["-o", "json", ACCEPT_CASE])
-                .run()
-                .await
-                .stdout
+            command.args(&["-o", "json"]).run().await.stdout
         };
         assert!(!output("plan").await.contains("may be too long"));
         let insert = format!("INSERT INTO page VALUES (2, {long}, 'short')");
@@ -89,14 +84,7 @@ async fn values_too_long_for_an_index_are_reported_before_the_copy() {
         let clone = || {
             Sterna::new(
                 lab.dir.path(),
-                &[
-                    "clone",
-                    &source.url,
-                    &target.url,
-                    "--state-dir",
-                    &state,
-                    ACCEPT_CASE,
-                ],
+                &["clone", &source.url, &target.url, "--state-dir", &state],
             )
         };
         let stopped = clone().run().await;
@@ -269,13 +257,10 @@ async fn versioned_table_with_a_key_default_is_copied() {
         "INSERT INTO t VALUES (1, 'a')",
     ];
     source.exec(&table).await;
-    copy_with_notes(
-        &lab,
-        &source,
-        Kind::Sqlite,
-        &["t.id: the default is not migrated"],
-    )
-    .await;
+    let file = copy_with_notes(&lab, &source, Kind::Sqlite, &[]).await;
+    file.exec(&["INSERT INTO t (v) VALUES ('b')"]).await;
+    let by_default = file.query_bool("SELECT id = 0 FROM t WHERE v = 'b'").await;
+    assert_eq!(by_default, Ok(true));
     let target = copy_with_notes(&lab, &source, Kind::Mariadb, &[]).await;
     let twice = target.query_bool("INSERT INTO t VALUES (2, 'a')").await;
     assert!(twice.is_err_and(|why| why.contains("Duplicate")));

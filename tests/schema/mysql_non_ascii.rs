@@ -52,6 +52,7 @@ async fn enum_values_defaults_and_expressions_keep_their_characters() {
         for to in KINDS {
             let target = lab.database(to, "garbled_copy").await;
             let accepted = [
+                "--accept=changed-results:votes.moods",
                 "--accept=changed-results:votes.older",
                 "--accept=changed-results:votes.vote",
                 "--accept=changed-results:votes.wide",

@@ -118,9 +118,11 @@ async fn a_counter_continues_a_sequence_that_its_column_does_not_own() {
         .await;
     for kind in [Kind::Mariadb, Kind::Sqlite] {
         let target = lab.database(kind, "target").await;
-        let accept = "changed-results:job_ids";
-        let refused = lab.clone(&source, &target, &[]).run().await;
-        assert!(refused.stderr.contains(accept), "{refused}");
+        if kind == Kind::Sqlite {
+            let accept = "changed-results:job_ids";
+            let refused = lab.clone(&source, &target, &[]).run().await;
+            assert!(refused.stderr.contains(accept), "{refused}");
+        }
         lab.copy(&source, &target, &["-t", "job"]).await;
         target.exec(&["INSERT INTO job (n) VALUES (0)"]).await;
         let is_new = "SELECT id = 51 FROM job WHERE n = 0";

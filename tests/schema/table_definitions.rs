@@ -2,7 +2,7 @@
 //! and behave the same on the target engine. Anything omitted is reported.
 
 use test_support::processes::sterna_command::{Sterna, clone};
-use test_support::test_env::{ACCEPT_CASE, Database, Kind, TestEnv};
+use test_support::test_env::{Database, Kind, TestEnv};
 
 /// Asserts that each query returns true on the target.
 async fn assert_all_true(target: &Database, questions: &[&str]) {
@@ -178,7 +178,6 @@ async fn from_mariadb_to_postgres() {
         "zero-date:post.at",
         "--cast",
         "tinyint(1)=boolean",
-        ACCEPT_CASE,
     ];
     lab.copy(&source, &target, &accepted).await;
     target.exec(&["INSERT INTO post (id) VALUES (2)"]).await;
@@ -408,15 +407,18 @@ async fn an_enum_keeps_its_order_or_needs_acceptance() {
     first.exec(&[rows]).await;
     let is_ordered = "SELECT id = 1 FROM ticket ORDER BY priority LIMIT 1";
     let source = lab.database(Kind::Mariadb, "src").await;
-    lab.copy(&first, &source, &[]).await;
-    assert_all_true(&source, &[is_ordered]).await;
     let accept = "changed-results:ticket.priority";
-    for kind in [Kind::Postgres, Kind::Sqlite] {
-        let target = lab.database(kind, "tgt").await;
-        let refused = lab.clone(&source, &target, &[]).run().await;
+    let file = lab.database(Kind::Sqlite, "tgt").await;
+    // MariaDB keeps the order only for sorting, and SQLite not at all.
+    for (from, to) in [(&first, &source), (&source, &file)] {
+        let refused = lab.clone(from, to, &[]).run().await;
         assert!(refused.stderr.contains(accept), "{refused}");
-        lab.copy(&source, &target, &["--accept", accept]).await;
+        lab.copy(from, to, &["--accept", accept]).await;
     }
+    assert_all_true(&source, &[is_ordered]).await;
+    let target = lab.database(Kind::Postgres, "tgt").await;
+    lab.copy(&source, &target, &[]).await;
+    assert_all_true(&target, &[is_ordered]).await;
     let existing = lab.database(Kind::Postgres, "existing").await;
     existing.exec(&schema).await;
     lab.copy(&source, &existing, &["--target-mode", "truncate"])

@@ -50,7 +50,7 @@ async fn options_that_do_not_decide_duplicates_are_dropped() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_predicate_is_enforced_or_needs_acceptance() {
+async fn a_predicate_is_enforced_without_partial_indexes() {
     let Some(lab) = TestEnv::new(&[Kind::Postgres, Kind::Mariadb, Kind::Mysql9]).await else {
         return;
     };
@@ -64,11 +64,7 @@ async fn a_predicate_is_enforced_or_needs_acceptance() {
         ])
         .await;
     let mariadb = lab.database(Kind::Mariadb, "tgt").await;
-    let refused = lab.clone(&source, &mariadb, &[]).run().await;
-    for index in ["one_open", "one_paid"] {
-        let flag = format!("omitted-integrity:{index} on booking");
-        assert!(refused.stderr.contains(&flag), "{refused}");
-    }
+    lab.copy(&source, &mariadb, &[]).await;
     let mysql = lab.database(Kind::Mysql9, "tgt").await;
     lab.copy(&source, &mysql, &[]).await;
     let probes = [
@@ -78,6 +74,7 @@ async fn a_predicate_is_enforced_or_needs_acceptance() {
         ("INSERT INTO booking VALUES (4, 7, NULL, NULL)", true),
         ("INSERT INTO booking VALUES (5, 8, false, 2)", true),
     ];
+    assert_outcomes(&mariadb, &probes).await;
     assert_outcomes(&mysql, &probes).await;
     assert_outcomes(&source, &probes).await;
 }
@@ -91,7 +88,7 @@ async fn a_long_column_keeps_its_length_or_needs_acceptance() {
         let source = lab.database(Kind::Postgres, "src").await;
         source
             .exec(&[
-                "CREATE TYPE form AS ENUM ('text', 'image')",
+                "CREATE TYPE form AS ENUM ('image', 'text')",
                 "CREATE TABLE page (id int PRIMARY KEY, url varchar(2048) UNIQUE, form form UNIQUE)",
                 "CREATE TABLE alias (path varchar(1000) PRIMARY KEY)",
                 "INSERT INTO page VALUES (1, repeat('/path', 200) || 'a', 'text')",

@@ -1,14 +1,15 @@
-//! The setting `case_insensitive` holds in the copy, CDC, schema changes and failback.
+//! Columns keep ignoring case on another engine in the copy, CDC, schema changes and failback.
 
 use test_support::processes::sterna_command::{Sterna, TestDir, short_wait};
 use test_support::test_env::{ACCEPT_CASE, Database, Kind, TestEnv};
 use test_support::wait::until;
 
-use crate::assessment::fixture::{Migration, TRUNCATE};
+use crate::assessment::fixture::{Migration, TRUNCATE, until_true};
 use crate::cutover::engine_pairs::DatabasePair;
 use crate::cutover::fixture::CutoverFixture;
 use crate::faults::fixture::server_control::query_strings;
 use crate::faults::fixture::server_pool::Engine;
+use crate::schema::sql_translation::session::Session;
 
 const SETTING: &str = "--case-insensitive=citext";
 
@@ -35,7 +36,7 @@ async fn mariadb_columns_ignore_case_from_copy_to_failback() {
         "INSERT INTO member VALUES ('Anna', 'Abcd', 'T'), ('bob', NULL, 't')",
     ];
     source.exec(&schema).await;
-    let options = [SETTING, "--drift=apply"];
+    let options = ["--drift=apply"];
     let fixture =
         CutoverFixture::start_with(dir, (&source.url, &target.url), "", &[], &options).await;
     let changes = [
@@ -102,7 +103,9 @@ async fn sqlite_keys_use_an_extension_in_another_schema() {
     source.script(schema).await;
     let extension = "CREATE SCHEMA ext; GRANT USAGE ON SCHEMA ext TO PUBLIC; CREATE EXTENSION citext SCHEMA ext";
     target.script(extension).await;
-    env.copy(&source, &target, &[SETTING]).await;
+    let refused = env.clone(&source, &target, &[SETTING]).run().await;
+    assert!(refused.stderr.contains("SET search_path"), "{refused}");
+    env.copy(&source, &target, &[SETTING, ACCEPT_CASE]).await;
     let verify = ["verify", source.url.as_str(), target.url.as_str(), SETTING];
     Sterna::new(env.dir.path(), &verify).ok().await;
     assert_eq!(
@@ -122,23 +125,14 @@ async fn a_key_that_ignores_case_on_one_side_is_refused_until_accepted() {
     let table =
         |email: &str| format!("CREATE TABLE member (id int PRIMARY KEY, email {email} UNIQUE)");
     let (plain, nocase) = (table("varchar(50)"), table("text COLLATE NOCASE"));
-    let citext = format!("CREATE EXTENSION citext; {}", table("citext"));
-    let (plain, nocase, citext) = (plain.as_str(), nocase.as_str(), citext.as_str());
-    for (source, target, remedy) in [
-        (
-            (Kind::Mariadb, plain),
-            (Kind::Postgres, ""),
-            "--case-insensitive citext",
-        ),
-        ((Kind::Mariadb, plain), (Kind::Sqlite, ""), "collation"),
-        ((Kind::Sqlite, nocase), (Kind::Mariadb, ""), "collation"),
-        (
-            (Kind::Postgres, citext),
-            (Kind::Mariadb, ""),
-            "--case-insensitive citext",
-        ),
-        ((Kind::Postgres, plain), (Kind::Mariadb, plain), "collation"),
-        ((Kind::Postgres, plain), (Kind::Sqlite, nocase), "collation"),
+    let keyed =
+        "CREATE TABLE member (id int PRIMARY KEY, email text, UNIQUE (email COLLATE NOCASE))";
+    let (plain, nocase) = (plain.as_str(), nocase.as_str());
+    for (source, target) in [
+        ((Kind::Sqlite, keyed), (Kind::Postgres, "")),
+        ((Kind::Mariadb, plain), (Kind::Postgres, plain)),
+        ((Kind::Postgres, plain), (Kind::Mariadb, plain)),
+        ((Kind::Postgres, plain), (Kind::Sqlite, nocase)),
     ] {
         let job = Migration::new(source, target).await;
         let mode: &[&str] = if target.1.is_empty() { &[] } else { &TRUNCATE };
@@ -147,7 +141,7 @@ async fn a_key_that_ignores_case_on_one_side_is_refused_until_accepted() {
         for word in [
             "ST2011",
             "member.email",
-            remedy,
+            "collation",
             "changed-results:case-sensitivity",
         ] {
             assert!(refused.stderr.contains(word), "{word}: {refused}");
@@ -157,17 +151,74 @@ async fn a_key_that_ignores_case_on_one_side_is_refused_until_accepted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn preserved_keys_and_other_columns_need_no_acceptance() {
-    let source = "CREATE TABLE member (email varchar(50) PRIMARY KEY);
-        CREATE TABLE note (id int PRIMARY KEY, body text)";
-    let job = Migration::new((Kind::Mariadb, source), (Kind::Postgres, "")).await;
-    for (args, is_listed) in [
-        (&["-t", "note"][..], true),
-        (&["-t", "member", SETTING][..], false),
+async fn lookups_and_keys_ignore_case_on_every_engine_unless_that_is_turned_off() {
+    for (from, text, to) in [
+        (Kind::Mariadb, "varchar(50)", Kind::Postgres),
+        (Kind::Mariadb, "varchar(50)", Kind::Sqlite),
+        (Kind::Sqlite, "varchar(50) COLLATE NOCASE", Kind::Mariadb),
+        (Kind::Postgres, "citext", Kind::Mariadb),
+        (Kind::Postgres, "citext", Kind::Sqlite),
     ] {
-        let clone = job.env.clone(&job.source, &job.target, args);
-        let report = clone.args(&["-o", "json"]).ok().await.json();
-        let items = report["inventory"]["items"].to_string();
-        assert_eq!(items.contains("case-sensitivity"), is_listed, "{report}");
+        let extension = if from == Kind::Postgres {
+            "CREATE EXTENSION citext;"
+        } else {
+            ""
+        };
+        let source = format!(
+            "{extension} CREATE TABLE member (id int PRIMARY KEY, email {text} UNIQUE, name {text});
+            INSERT INTO member VALUES (1, 'Ann@x', 'Ann')"
+        );
+        let job = Migration::new((from, &source), (to, "")).await;
+        let exact = job.env.database(to, "exact").await;
+        job.env.copy(&job.source, &job.target, &[]).await;
+        job.env
+            .copy(&job.source, &exact, &["--case-insensitive=off"])
+            .await;
+        for (target, ignores_case) in [(&job.target, true), (&exact, false)] {
+            let lookup = "SELECT count(*) = 1 FROM member WHERE name = 'ann'";
+            assert_eq!(
+                target.query_bool(lookup).await,
+                Ok(ignores_case),
+                "{from:?} {to:?}"
+            );
+            let insert = "INSERT INTO member VALUES (2, 'ann@x', '')";
+            assert_eq!(
+                Session::open(target).await.query(insert).await.is_err(),
+                ignores_case,
+                "{from:?} {to:?}"
+            );
+        }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_foreign_key_compares_like_the_key_that_it_references() {
+    let source = "CREATE TABLE land (code varchar(2) PRIMARY KEY);
+        CREATE TABLE town (id int PRIMARY KEY, land varchar(2) COLLATE NOCASE REFERENCES land (code));
+        INSERT INTO land VALUES ('US'); INSERT INTO town VALUES (1, 'US')";
+    for to in [Kind::Mariadb, Kind::Postgres] {
+        let job = Migration::new((Kind::Sqlite, source), (to, "")).await;
+        job.env.copy(&job.source, &job.target, &[]).await;
+        let orphan = "INSERT INTO town VALUES (2, 'us') RETURNING id = 2";
+        assert!(job.target.query_bool(orphan).await.is_err(), "{to:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cdc_brings_no_citext_to_the_schema_of_an_application() {
+    let table = "CREATE TABLE member (id int PRIMARY KEY)";
+    let job = Migration::new((Kind::Mariadb, table), (Kind::Postgres, table)).await;
+    let options = [TRUNCATE, ["--drift", "apply"]].concat();
+    let live = job.follow("", &options).await;
+    let changes = [
+        "ALTER TABLE member ADD nick varchar(9)",
+        "INSERT INTO member VALUES (1, 'Al')",
+    ];
+    job.source.exec(&changes).await;
+    until_true(
+        &job.target,
+        "pg_typeof(nick)::text = 'character varying' FROM member",
+    )
+    .await;
+    live.complete().await;
 }

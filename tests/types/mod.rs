@@ -129,6 +129,7 @@ async fn round_trip(from: Kind, to: Kind, before: &[&str], columns: &[&[TypeColu
     let casts = casts_keeping_digits(from, to);
     let enum_order = [
         "--accept=changed-results:wide.c* ENUM*",
+        "--accept=changed-results:wide.c* SET*",
         "--accept=changed-results:wide.c* mood",
     ];
     let flags = [casts, &enum_order].concat();

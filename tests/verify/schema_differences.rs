@@ -1,7 +1,7 @@
 //! Verification reports each schema change made to a copy, and nothing else.
 
 use serde_json::Value as Json;
-use test_support::test_env::{ACCEPT_CASE, Database, Kind, TestEnv};
+use test_support::test_env::{Database, Kind, TestEnv};
 
 use super::assertions;
 
@@ -244,12 +244,8 @@ async fn check_schema_changes(from: Kind, to: Kind, setup: &[&str], changes: &[S
     let source = lab.database(from, "schema_src").await;
     source.exec(setup).await;
     let target = lab.database(to, "schema_tgt").await;
-    lab.copy(
-        &source,
-        &target,
-        &["--accept", "storage-class:*", ACCEPT_CASE],
-    )
-    .await;
+    lab.copy(&source, &target, &["--accept", "storage-class:*"])
+        .await;
     assertions::assert_verifies_equal(&lab, &source, &target, &[]).await;
     assert_each_reported(&lab, &source, &target, changes).await;
 }

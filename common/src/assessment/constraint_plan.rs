@@ -261,7 +261,11 @@ impl Planner<'_> {
         // A dynamically typed source has several notations for one time or UUID.
         let is_parsed = self.plan.source.engine.facts().takes_any_value && !is_text;
         let cast = mapping::find_source_cast(self.spec, None, &source.name, source);
+        // Engines disagree about the letters that differ only in case.
+        let is_folded = self.plan.source.engine != self.engine
+            && (table.written().nth(at)).is_some_and(|it| self.engine.dialect().folds_case(it));
         is_changed
+            || is_folded
             || table
                 .rule
                 .iter()
@@ -284,8 +288,10 @@ impl Planner<'_> {
     fn add_translations(&mut self, no: TableNo, subject: Subject<'_>) {
         // Any further constraints limit lengths, which the scan of values covers.
         let translated = self.plan.table(no).source.checks.len();
-        for check in subject.table.checks.iter().take(translated) {
-            self.add_check(no, subject, check);
+        if !subject.table.admits_violations && !self.engine.facts().takes_any_value {
+            for check in subject.table.checks.iter().take(translated) {
+                self.add_check(no, subject, check);
+            }
         }
         for column in subject
             .table

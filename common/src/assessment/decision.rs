@@ -28,7 +28,6 @@ pub enum JobSetting {
         to: String,
     },
     TimeZone(String),
-    CaseInsensitive(String),
     /// An entry of `accept`.
     Accept(String),
     SetReplicaIdentity,
@@ -56,7 +55,6 @@ impl JobSetting {
                     spec.set_time_zone(zone);
                 }
             }
-            Self::CaseInsensitive(to) => spec.set_case_insensitive_type(&to),
             Self::SetReplicaIdentity => spec.set_replica_identity = true,
             Self::Accept(text) => spec.accept.extend(text.parse::<LossAcceptance>()),
         }

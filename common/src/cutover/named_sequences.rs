@@ -112,7 +112,7 @@ pub fn has_named_sequences(plan: &Plan, spec: &JobSpec) -> bool {
     let (from, to) = (plan.source.engine, plan.target.engine);
     let has_namesakes =
         from != to && !from.facts().is_file && !to.facts().is_file && !spec.makes_tables();
-    has_namesakes || !spec.sequences.is_empty()
+    has_namesakes || !spec.sequences.is_empty() || !plan.translated_sequences().is_empty()
 }
 
 /// Returns how to advance the sequences of `side`, which are `own`; `others` are those of the other

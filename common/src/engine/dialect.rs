@@ -50,6 +50,12 @@ pub trait Dialect: Sync {
         self.column(table, referring, column)
     }
 
+    /// Returns the idempotent statement that creates a type which [`Dialect::column`] has invented.
+    fn create_type(&self, column: &Column) -> Option<String> {
+        let _ = column;
+        None
+    }
+
     /// Adapts the keys, defaults and names of tables after [`Dialect::column`] has mapped their
     /// columns.
     fn finish(

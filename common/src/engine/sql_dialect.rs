@@ -73,6 +73,22 @@ pub(crate) trait SqlDialect: Sync {
         true
     }
 
+    /// Whether an invisible virtual column can stand for the predicate of a unique index.
+    fn has_invisible_key_columns(&self, _version: &str) -> bool {
+        false
+    }
+
+    /// Whether a table can hold rows that violate one of its enforced CHECK constraints.
+    fn admits_check_violations(&self, _version: &str) -> bool {
+        true
+    }
+
+    /// Returns the expression for the next value of a sequence, if the server has sequences. `name`
+    /// consists of letters, digits and underscores.
+    fn next_value(&self, _name: &str, _version: &str) -> Option<String> {
+        None
+    }
+
     /// Returns the SQL name of the sequence whose next value a default expression takes.
     fn called_sequence<'a>(&self, _default: &'a str) -> Option<&'a str> {
         None

@@ -21,6 +21,7 @@ mod partitioned_targets;
 pub mod partitioner;
 pub mod preflight_result;
 pub mod scope;
+mod sequence_defaults;
 pub mod split_and_loss_summary;
 pub mod strategy;
 mod table_groups;
@@ -43,7 +44,7 @@ use crate::base::limits;
 use crate::row::batch::StoredAs;
 use crate::row::range_key::RangeKey;
 use crate::row::row_hash::RowHash;
-use crate::schema::inventory::{Item, Notes};
+use crate::schema::inventory::{Inventory, Item, Notes};
 use crate::schema::ported_object::PortedObject;
 use crate::schema::{
     CanonicalType, Catalog, CdcAvailability, CellForm, Column, EndpointFacts, Engine,
@@ -394,10 +395,7 @@ pub fn build_plan_among(
     let spec = &spec.reading(&catalog.source);
     let others = &*without_dropped_tables(others, spec, &catalog.tables);
     let to = catalog.target.engine;
-    let inventory = std::mem::take(&mut catalog.findings.inventory);
-    let mut notes = Notes::default();
-    notes.append(&mut catalog.notes);
-    notes.extend(catalog.findings.hazards.iter().cloned());
+    let (inventory, mut notes) = take_findings(&mut catalog);
     let spec = &with_effective_rules(spec, &catalog, others, &mut notes)?;
     let heaps = HeapLayouts::from_catalog(&catalog);
     let generated = generated_columns::GeneratedColumns::find(&catalog);
@@ -447,11 +445,21 @@ pub fn build_plan_among(
         strategy,
     });
     plan.record_inventory(inventory, notes);
-    generated.assign(&mut plan, catalog.there.as_deref(), others)?;
+    let existing = catalog.there.as_deref();
+    generated.assign(&mut plan, existing, others)?;
+    plan.assign_sequences(spec, &catalog.objects, existing, others);
     plan.apply_conversions(spec);
-    plan.record_missing_tables(spec, catalog.there.as_deref());
-    objects::plan_objects(&mut plan, spec, &catalog.objects, catalog.there.as_deref());
+    plan.record_missing_tables(spec, existing);
+    objects::plan_objects(&mut plan, spec, &catalog.objects, existing);
     finish_partitioning(plan, heaps, spec, writers)
+}
+
+/// Removes and returns the inventory and the notes of an inspection. The notes include its hazards.
+fn take_findings(catalog: &mut Catalog) -> (Inventory, Notes) {
+    let mut notes = Notes::default();
+    notes.append(&mut catalog.notes);
+    notes.extend(catalog.findings.hazards.iter().cloned());
+    (std::mem::take(&mut catalog.findings.inventory), notes)
 }
 
 /// Returns the job with the filters of table partitions and shards, and the renames that follow from

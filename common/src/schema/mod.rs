@@ -164,7 +164,8 @@ pub struct Column {
     /// timestamps as text, so this decides whether a bound in a view is inclusive.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub always_has_fraction: bool,
-    /// SQLite: the column stands for the rowid of a table that declares no alias for it.
+    /// The user did not declare the column, and `SELECT *` omits it. It stands for SQLite's rowid, or on
+    /// MariaDB for the predicate of another engine's partial index.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_implicit: bool,
     /// MySQL: character set and collation of a text column.
@@ -185,6 +186,11 @@ pub struct Column {
 }
 
 impl Column {
+    /// Returns whether the column stands for the predicate of a partial index.
+    pub(crate) fn is_index_selector(&self) -> bool {
+        self.is_implicit && self.generated.is_some()
+    }
+
     /// Returns D for a floating-point type that is declared with `(M,D)`.
     pub(crate) fn float_scale(&self) -> Option<u8> {
         let is_float = matches!(
@@ -382,6 +388,12 @@ pub struct TableSchema {
     /// `native_options` do not show this: they name the engine that the target gets.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub non_transactional: bool,
+    /// A target table takes the source's rows even if they violate its translated CHECK constraints.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub admits_violations: bool,
+    /// The idempotent statements that create the sequences of a target table's translated defaults.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub sequence_ddl: Vec<String>,
     /// The estimated row count. Estimates affect only partition sizes and progress display, never
     /// correctness.
     pub rows_estimate: u64,

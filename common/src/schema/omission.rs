@@ -20,6 +20,9 @@ pub struct Omission {
 }
 
 impl Omission {
+    /// The kind for a sequence that several counters replace.
+    pub(crate) const SHARED_SEQUENCE: &str = "shared sequence";
+
     pub fn new(kind: &str, name: &str, definition: &str, reason: String) -> Omission {
         Omission {
             kind: kind.to_owned(),

@@ -110,9 +110,6 @@ async fn assess(
     findings.sort_by_key(|finding| finding.severity);
     let zones = Box::pin(assessment_input::server_zones(given, secrets)).await;
     let mut decisions = make_decisions(catalog, planned, &mut findings, scanned, &zones);
-    for decision in &mut decisions {
-        Box::pin(assessment_input::try_on_target(decision, input, secrets)).await;
-    }
     if !input.loaded_tables.is_empty() {
         decisions.extend(unlogged_tables(input));
         decisions.extend(idle_sequences(&input.spec, secrets).await);

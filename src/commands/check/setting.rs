@@ -57,7 +57,6 @@ impl Setting {
                 item("", "casts", Value::Table(Table::from_iter(fields)))
             }
             JobSetting::TimeZone(zone) => plain("", "time_zone", zone),
-            JobSetting::CaseInsensitive(to) => plain("", "case_insensitive", to),
             JobSetting::Accept(text) => item("", "accept", text),
             JobSetting::SetReplicaIdentity => plain("follow", "set_replica_identity", true),
         }

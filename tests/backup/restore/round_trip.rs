@@ -4,7 +4,7 @@
 
 use Kind::{Mariadb, Mysql9, Postgres, Sqlite};
 use test_support::oracle::{row_diff, schema_dumps};
-use test_support::test_env::{ACCEPT_CASE, Database, Kind, TestEnv};
+use test_support::test_env::{Database, Kind, TestEnv};
 
 use crate::copy::engine_pairs::chinook_fixture;
 use crate::copy::engine_pairs::edge_case_databases::EdgeCaseSource;
@@ -60,7 +60,7 @@ async fn shop(from: Kind, to: Kind) {
     chinook_fixture::populate(&source).await;
     let (archive, target) = (local_archive(&lab, from), lab.database(to, "end").await);
     lab.clone(&source, &archive, &[]).ok().await;
-    lab.copy(&archive, &target, &[ACCEPT_CASE]).await;
+    lab.copy(&archive, &target, &[]).await;
     row_diff::assert_same(&source, &target, &[]).await;
 }
 

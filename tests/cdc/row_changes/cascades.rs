@@ -5,7 +5,7 @@ use mysql_async::prelude::Queryable;
 use test_support::oracle::row_diff;
 use test_support::processes::fault_hold::FaultHold;
 use test_support::processes::sterna_command::{CommandOutput, Sterna, short_wait};
-use test_support::test_env::{ACCEPT_CASE, Database, Kind, TestEnv, connect_mysql};
+use test_support::test_env::{Database, Kind, TestEnv, connect_mysql};
 
 /// A schema with cascade chains, a tree, two paths to one table, keys that include the parent's
 /// key, a text key, a table without a key, and an ON UPDATE timestamp.
@@ -72,18 +72,16 @@ impl ForumFixture {
 
     async fn follow_with(&self, args: &[&str]) {
         let (source, target) = (&self.source, &self.target);
-        let args = [args, &[ACCEPT_CASE]].concat();
-        self.lab.follow_until_synced(source, target, &args).await;
+        self.lab.follow_until_synced(source, target, args).await;
     }
 
     fn copy(&self, args: &[&str]) -> Sterna {
-        let job = self.lab.clone(&self.source, &self.target, args);
-        job.args(&[ACCEPT_CASE])
+        self.lab.clone(&self.source, &self.target, args)
     }
 
     fn complete(&self, args: &[&str]) -> Sterna {
         let job = self.lab.follow(&self.source, &self.target, args);
-        job.args(&["--complete", ACCEPT_CASE])
+        job.args(&["--complete"])
     }
 
     /// Pauses the job at a fault point, runs `statements` on the source, and lets the job finish.
@@ -347,14 +345,7 @@ async fn unsupported_cascades_are_rejected_before_copying() {
         .run()
         .await;
     assert!(refused.stderr.contains("ST2012"), "{refused}");
-    let plan = [
-        "plan",
-        &forum.source.url,
-        &forum.target.url,
-        "-x",
-        "tag",
-        ACCEPT_CASE,
-    ];
+    let plan = ["plan", &forum.source.url, &forum.target.url, "-x", "tag"];
     let planned = Sterna::new(forum.lab.dir.path(), &plan).ok().await;
     assert!(
         planned.stdout.contains("omits cascades to vote"),
@@ -396,7 +387,8 @@ async fn children_of_keys_that_cannot_be_reproduced_are_deferred() {
 #[tokio::test(flavor = "multi_thread")]
 async fn text_keys_that_differ_in_case_receive_their_cascades() {
     let forum = ForumFixture::new(Kind::Postgres).await;
-    let (source, target, options) = (&forum.source, &forum.target, ["--verify", "none"]);
+    let (source, target) = (&forum.source, &forum.target);
+    let options = ["--verify=none", "--case-insensitive=off"];
     source.exec(&["INSERT INTO visit VALUES ('M2', 7)"]).await;
     forum.follow_with(&options).await;
     source

@@ -30,7 +30,9 @@ async fn replicate_new_enum_values(to: Kind) -> (TestEnv, Database) {
         ])
         .await;
     let ended = lab.follow(&source, &target, &apply).args(&["--complete"]);
-    ended.ok().await;
+    // MySQL compares the new labels by alphabet.
+    let accept = ["--accept=changed-results:day.mood"];
+    ended.args(&accept[..usize::from(to.is_mysql())]).ok().await;
     row_diff::assert_same(&source, &target, &[]).await;
     target.exec(&["INSERT INTO day (id) VALUES (3)"]).await;
     let by_default = "SELECT mood = 'glad' FROM day WHERE id = 3";

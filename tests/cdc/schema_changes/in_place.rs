@@ -142,7 +142,8 @@ async fn the_constraints_of_unsigned_and_set_columns_follow_their_types() {
         ALTER TABLE t ADD added int unsigned
         INSERT INTO t VALUES (2, 2, -2, 'x,y', 2)";
     run(&deployment.source, script).await;
-    deployment.job().args(&["--complete"]).ok().await;
+    let complete = ["--complete", "--accept=changed-results:t.tags"];
+    deployment.job().args(&complete).ok().await;
     deployment.assert_same().await;
     for change in ["renamed = -1", "added = -1", "tags = 'z'"] {
         let update = format!("UPDATE t SET {change} RETURNING true");

@@ -115,7 +115,7 @@ async fn a_target_that_is_not_empty_is_left_alone() {
     let before = std::fs::read(dir.file("t.db")).expect("readable");
     let dir2 = TestDir::new();
     let target = format!("sqlite:{}", dir.file("t.db"));
-    let command = clone(&dir2, &source, &target).args(&[test_env::ACCEPT_CASE]);
+    let command = clone(&dir2, &source, &target);
     assert_single_error(&command.run().await, 8, "ST3001");
     assert_eq!(std::fs::read(dir.file("t.db")).expect("readable"), before);
 }

@@ -8,7 +8,7 @@ pub(crate) mod sakila_fixture;
 
 use Kind::{Mariadb, Mysql9, Postgres, Sqlite};
 use test_support::oracle::row_diff::{self, CompareMode};
-use test_support::test_env::{ACCEPT_CASE, Kind, TestEnv};
+use test_support::test_env::{Kind, TestEnv};
 
 use crate::apps::assert_steps;
 use crate::verify::assertions;
@@ -34,14 +34,11 @@ async fn there_and_back(a: Kind, b: Kind) {
             "{table} isn't there"
         );
     }
-    let order: &[&str] = match (a, b) {
-        (Mariadb | Mysql9, Postgres | Sqlite) | (Postgres, Sqlite) => {
-            &["--accept=changed-results:film.rating"]
-        }
-        _ => &[],
+    let order: &[&str] = match a.same_engine(b) || a == Sqlite {
+        true => &[],
+        false => &["--accept=changed-results:film.{rating,special_features}"],
     };
-    lab.copy(&start, &middle, &[order, &[ACCEPT_CASE]].concat())
-        .await;
+    lab.copy(&start, &middle, order).await;
     // For the other target engines, the edge-case tests run `sterna verify` on more varied data.
     if b == Mysql9 {
         assertions::assert_verifies_equal(&lab, &start, &middle, &[]).await;
@@ -49,9 +46,11 @@ async fn there_and_back(a: Kind, b: Kind) {
     row_diff::assert_same(&start, &middle, &[]).await;
     // MySQL allows no CHECK on the keys that were unsigned, because the server sets their values.
     let lost: &[&str] = match b {
-        Postgres if a.is_mysql() => &["--accept=omitted-integrity:*_id_check on *"],
+        Postgres if a.is_mysql() => &[
+            "--accept=omitted-integrity:*_id_check on *",
+            "--accept=changed-results:film.rating",
+        ],
         Sqlite if a.is_mysql() => &["--accept=omitted-integrity:on *"],
-        _ if a == Postgres && b.is_mysql() => &["--accept=changed-results:film.rating"],
         _ => &[],
     };
     // The triggers that replaced ON UPDATE clauses are not translated back.

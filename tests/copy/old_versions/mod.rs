@@ -6,7 +6,7 @@ mod postgres;
 use test_support::oracle::row_diff;
 use test_support::processes::sterna_command::{Sterna, TestDir};
 use test_support::servers::old_version::OldServer;
-use test_support::test_env::{ACCEPT_CASE, Database, Kind, TestEnv};
+use test_support::test_env::{Database, Kind, TestEnv};
 use test_support::workload::{Workload, WorkloadOptions, audit, populate};
 
 use crate::cutover::fixture::CutoverFixture;
@@ -38,12 +38,12 @@ async fn copy_with_default_settings(version: &str, targets: &[Kind]) -> Option<(
             lab.database(*kind, "restored").await,
         );
         for verb in ["check", "plan"] {
-            run(&lab, &[verb, &source.url, &copy.url, ACCEPT_CASE]).await;
+            run(&lab, &[verb, &source.url, &copy.url]).await;
         }
-        lab.copy(&source, &copy, &["--partition-size", "128KiB", ACCEPT_CASE])
+        lab.copy(&source, &copy, &["--partition-size", "128KiB"])
             .await;
         audit::assert_consistent(&copy).await;
-        run(&lab, &["restore", &archive, &restored.url, ACCEPT_CASE]).await;
+        run(&lab, &["restore", &archive, &restored.url]).await;
         audit::assert_consistent(&restored).await;
     }
     workload.stop().await;

@@ -76,7 +76,7 @@ pub const OBJECTS: &[ObjectKindCase] = &[
         "case-insensitive collation (NOCASE)",
         "CREATE TABLE k_folds (id INTEGER PRIMARY KEY, k_folded text COLLATE NOCASE)",
         "k_folded",
-        SAME_ENGINE,
+        ALL_TARGETS,
     ),
     (
         "view",

@@ -41,7 +41,8 @@ async fn accepted_objects_are_carried_and_the_others_reported() {
             "INSERT INTO item (id) VALUES (1)",
         ]).await;
         for mode in ["require-empty", "recreate"] {
-            let report = copy(&env, &source, &target, &["--target-mode", mode]).await;
+            let options = ["--target-mode", mode, "--accept=changed-results:calling"];
+            let report = copy(&env, &source, &target, &options).await;
             assert_states(
                 &report,
                 "twice=created doubled=created above=created special=omitted calling=omitted",

@@ -2,5 +2,5 @@
 
 mod computed_values;
 mod inputs;
-pub(super) mod session;
+pub(crate) mod session;
 mod table_expressions;

@@ -1,14 +1,17 @@
 //! Translated CHECK constraints, indexes and defaults act on new rows as they do on the source.
 
 use test_support::processes::sterna_command::Sterna;
-use test_support::test_env::{ACCEPT_CASE, Database, Kind, TestEnv};
+use test_support::test_env::{Database, Kind, TestEnv};
 
 use super::inputs::{QueryGenerator, lines_for};
 use super::session::Session;
 
 async fn copy_and_verify(lab: &TestEnv, source: &Database, to: Kind) -> Database {
     let target = lab.database(to, "expressions_copy").await;
-    let accepted = [ACCEPT_CASE, "--accept=omitted-integrity:folded on t"];
+    let accepted = [
+        "--accept=omitted-integrity:folded on t",
+        "--accept=changed-results:t.tags",
+    ];
     lab.copy(source, &target, &accepted).await;
     let verified = Sterna::new(lab.dir.path(), &["verify", &source.url, &target.url])
         .run()

@@ -58,10 +58,8 @@ pub struct Database {
     pub name: String,
 }
 
-/// Accepts unique keys that ignore case on only one side, as those of MySQL do by default.
+/// Accepts unique keys that ignore case on only one side, as in existing tables of another engine.
 pub const ACCEPT_CASE: &str = "--accept=changed-results:case-sensitivity";
-/// [`ACCEPT_CASE`] as the first line of a job file.
-pub const ACCEPT_CASE_LINE: &str = "accept = ['changed-results:case-sensitivity']\n";
 
 static NEXT_ID: AtomicU32 = AtomicU32::new(0);
 

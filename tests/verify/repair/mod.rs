@@ -8,7 +8,7 @@ pub mod safeguards;
 mod translated_indexes;
 
 use test_support::processes::sterna_command::{CommandOutput, Sterna};
-use test_support::test_env::{ACCEPT_CASE, Database, Kind, TestEnv};
+use test_support::test_env::{Database, Kind, TestEnv};
 
 use super::assertions;
 
@@ -75,7 +75,7 @@ async fn pair(from: Kind, to: Kind) {
     source.exec(&dataset::source_statements(from, to)).await;
     let target = lab.database(to, "proved_tgt").await;
     let casts = crate::types::casts_keeping_digits(from, to);
-    let args = [ACCEPT, casts, &[ACCEPT_CASE]].concat();
+    let args = [ACCEPT, casts].concat();
     lab.copy(&source, &target, &args).await;
     target.exec(&dataset::damage_statements(from, to)).await;
     let plan = lab.dir.file("repair.json");

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 
 use serde_json::Value as Json;
 use test_support::processes::sterna_command::CommandOutput;
-use test_support::test_env::{ACCEPT_CASE, Database, Kind, TestEnv};
+use test_support::test_env::{Database, Kind, TestEnv};
 
 use self::dataset::MANY;
 use self::mutations::RowMutation;
@@ -49,7 +49,6 @@ impl MutationFixture {
             .collect();
         let mut accept: Vec<&str> = accept.iter().map(String::as_str).collect();
         accept.extend_from_slice(crate::types::casts_keeping_digits(from, to));
-        accept.push(ACCEPT_CASE);
         lab.copy(&source, &target, &accept).await;
         let save = |table: &&str| format!("CREATE TABLE saved_{table} AS SELECT * FROM {table}");
         let save: Vec<String> = dataset::TABLES.iter().map(save).collect();

@@ -2,15 +2,14 @@
 
 use common::assessment::behavior::find_open_decisions;
 use common::assessment::behavior::server_zones::ServerZones;
-use common::assessment::decision::{Decision, JobSetting};
+use common::assessment::decision::Decision;
 use common::assessment::planning::one_time_copy;
 use common::base::error_code::Code;
-use common::plan::mapping::case_insensitive::CHECK_NAME;
-use common::plan::preflight_result::{Check, CheckOutcome, CheckScope};
+use common::plan::preflight_result::{Check, CheckScope};
 use common::schema::{Catalog, TableSchema};
 use common::spec::job::{JobSpec, TargetMode};
 use connector_base::shared::connection::secrets::Secrets;
-use connector_base::{Connector, Result, Role};
+use connector_base::{Connector, Result};
 
 use super::overwritten_tables::{OverwrittenTable, find_overwritten_tables};
 use crate::connector;
@@ -79,32 +78,6 @@ pub(super) async fn read_zones(
         source: source.default_time_zone().await?,
         target: target.default_time_zone().await?,
     })
-}
-
-/// Turns a decision for a case-insensitive type into a choice if the target cannot provide the type.
-pub async fn try_on_target(decision: &mut Decision, input: &AssessmentInput, secrets: &Secrets) {
-    let Some(JobSetting::CaseInsensitive(to)) = decision.settings.first() else {
-        return;
-    };
-    let mut spec = one_time_copy(&input.spec);
-    spec.set_case_insensitive_type(to);
-    let Ok(target) = connector::open(&spec.target, secrets) else {
-        return;
-    };
-    let source = Some(input.catalog.source.clone());
-    let checks = target
-        .check(super::build_check_request(&spec, Role::Target, &[], source))
-        .await;
-    let is_problem = |it: &&Check| it.name == CHECK_NAME && it.grade != CheckOutcome::Passed;
-    if let Some(check) = checks.iter().find(is_problem) {
-        decision.is_active &= check.grade != CheckOutcome::Failed;
-        decision.advice += &format!(
-            "; {}: {}; {}",
-            check.found,
-            check.means,
-            check.fixes.join("; ")
-        );
-    }
 }
 
 /// Name of the check that advises an assessment.

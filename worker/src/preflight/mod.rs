@@ -10,6 +10,7 @@ pub(crate) mod catalog_visibility;
 mod cdc_hazards;
 mod change_ownership;
 mod clock_and_disk;
+pub(crate) mod conversions;
 pub(crate) mod ddl_dry_run;
 pub(crate) mod direction;
 mod generated_columns;
@@ -31,7 +32,6 @@ mod text_encoding;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use common::assessment::behavior::server_zones::{ServerZones, TIME_ZONE_CHECK};
 use common::base::error_code::{Code, ErrorClass, Failure};
 use common::base::id::JobUid;
 use common::base::remedy::{Action, Remedy};
@@ -45,7 +45,7 @@ use common::spec::job::{FollowMode, JobSpec, TargetMode};
 use common::transform::table_schema;
 use common::verify::schema_drift_and_failures::replan;
 use connector_base::shared::connection::secrets::Secrets;
-use connector_base::shared::preflight::check_result_builders::{check_not_run, format_name_list};
+use connector_base::shared::preflight::check_result_builders::format_name_list;
 use connector_base::{CheckRequest, Connector, Error, Inspection, Result, Role, TargetTableState};
 
 pub use self::overwritten_tables::{OverwrittenTable, find_overwritten_tables, list_target_tables};
@@ -237,7 +237,7 @@ pub(crate) async fn check_catalog(
     {
         ties = Box::pin(check_ties((source, target), &plan, spec, Side::Target)).await;
     }
-    let conversions = Box::pin(check_conversions(source, target, spec, planned)).await;
+    let converted = Box::pin(conversions::check(source, target, spec, planned)).await;
     let catalog = planned.catalog();
     definitions
         .into_iter()
@@ -251,43 +251,13 @@ pub(crate) async fn check_catalog(
         .chain(shards)
         .chain(roles)
         .chain(access)
-        .chain(conversions)
+        .chain(converted)
         .chain(check_outside_cascades(spec, catalog))
         .chain(check_outside_parents(spec, catalog))
         .chain(assessment_input::check_behavior(spec, planned))
         .chain(sync_pause::check(spec, planned))
         .chain(deferred_tables::check(spec, planned))
         .collect()
-}
-
-/// Asks what only the user knows about the values that a new migration converts. A reload and reverse
-/// replication continue with the answers of their parent job.
-async fn check_conversions(
-    source: &dyn Connector,
-    target: &dyn Connector,
-    spec: &JobSpec,
-    planned: &PlannedCatalog<'_>,
-) -> Vec<Check> {
-    let catalog = planned.catalog();
-    let keeps_types = catalog.source.engine == catalog.target.engine
-        && spec.casts.is_empty()
-        && spec.rules.is_empty()
-        && spec.makes_tables();
-    let is_internal = spec.reload.is_some() || spec.reverse.is_some();
-    if keeps_types || is_internal || !spec.purpose.is_migration() || spec.target.is_archive() {
-        return Vec::new();
-    }
-    let Some(plan) = planned.plan() else {
-        return Vec::new();
-    };
-    let mut checks = Vec::from_iter(text_encoding::check(source, &plan).await);
-    if ServerZones::are_needed(spec, &plan) {
-        checks.extend(match assessment_input::read_zones(source, target).await {
-            Ok(zones) => zones.check(spec, &plan),
-            Err(error) => Some(check_not_run(TIME_ZONE_CHECK, CheckScope::Both, error)),
-        });
-    }
-    checks
 }
 
 /// Runs the preflight checks of a job whose databases were already inspected. Omits the checks of

@@ -18,9 +18,6 @@ const FIX: &str = "pass --source-encoding utf-8, or utf-8,latin1 if some values 
 
 /// Returns `None` if nothing suspicious was found in time.
 pub(super) async fn check(source: &dyn Connector, plan: &Plan) -> Option<Check> {
-    if plan.source.archive.is_some() {
-        return None;
-    }
     let mut items: Vec<Item> = Vec::new();
     let sampling = async {
         for table in &plan.tables {

@@ -181,7 +181,7 @@ pub(crate) fn unaccepted_omissions(
     zones: &ServerZones,
 ) -> Vec<Decision> {
     let mut inventory = plan.inventory();
-    inventory.extend(zones.changed_defaults(spec, plan));
+    inventory.extend(zones.changed_definitions(spec, plan));
     let decide = |(consequence, open): (Consequence, Vec<&Item>)| {
         let code = Accepted::for_omission(consequence)?.code();
         let acceptances = open.iter().filter_map(|item| item.acceptance());

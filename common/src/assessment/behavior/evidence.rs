@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use super::columns::ColumnPair;
 use crate::assessment::scan_result::ColumnProblems;
 use crate::engine::type_name_parser::parse_canonical_type;
-use crate::plan::mapping::case_insensitive::lost_columns;
 use crate::plan::{Plan, TablePlan};
 use crate::row::conversion::Conversion;
 use crate::schema::{CanonicalType as T, Column, Engine, TableSchema};
@@ -54,13 +53,6 @@ pub(crate) fn boolean_test(column: &Column) -> ValueTest {
     }
 }
 
-/// A dynamically typed source folds only ASCII letters, so other capitals may make two keys equal.
-fn has_only_ascii_capitals(cell: &[u8]) -> bool {
-    String::from_utf8_lossy(cell)
-        .chars()
-        .all(|it| it.is_ascii() || it.to_lowercase().eq([it]))
-}
-
 /// The tests of one range's columns.
 pub(crate) struct Evidence {
     /// The position and name of each source column whose values have all passed its test.
@@ -77,11 +69,6 @@ impl Evidence {
         };
         for column in lost_booleans(plan, table) {
             watch(&column.source.name, boolean_test(column.source));
-        }
-        if plan.source.engine.facts().takes_any_value {
-            for lost in lost_columns(plan, table).iter().filter(|it| it.is_unique) {
-                watch(table.source_name(&lost.column), has_only_ascii_capitals);
-            }
         }
         Evidence {
             watched,

@@ -36,7 +36,7 @@ pub(super) fn column_decisions(
         zones.and_then(|zones| server_zones::session_time_zone(plan, zones)),
         booleans::numbers(spec, plan, scanned),
         booleans::words(spec, plan, scanned),
-        values::letter_case(spec, plan, scanned),
+        values::letter_case(plan),
         values::added_case_folding(plan),
         values::declared_types(spec, plan, scanned),
         values::float_digits(plan),

@@ -1,4 +1,5 @@
-//! Decides from the servers' time zones whether a job may assume UTC, and which defaults change.
+//! Decides from the servers' time zones whether a job may assume UTC, and which defaults and
+//! views change.
 
 use super::columns::{ColumnPair, column_names};
 use crate::assessment::decision::{Decision, JobSetting, list_names};
@@ -6,11 +7,13 @@ use crate::assessment::finding::Severity;
 use crate::base::error_code::Code;
 use crate::plan::Plan;
 use crate::plan::mapping::{find_origin, find_time_zone, needs_time_zone};
+use crate::plan::objects::port_objects;
 use crate::plan::preflight_result::{Check, CheckScope};
 use crate::row::conversion::Zone;
 use crate::schema::inventory::{Consequence, Item, Reason};
-use crate::schema::{CanonicalType, ColumnDefault};
+use crate::schema::{CanonicalType, Column, ColumnDefault};
 use crate::spec::job::JobSpec;
+use crate::sql::translate::{Purpose, Server, Translator, UTC_CAVEAT};
 
 /// The name of [`ServerZones::check`].
 pub const TIME_ZONE_CHECK: &str = "time-zone";
@@ -26,14 +29,16 @@ pub struct ServerZones {
 impl ServerZones {
     /// Returns whether some zones could give [`ServerZones::check`] a finding.
     pub fn are_needed(spec: &JobSpec, plan: &Plan) -> bool {
-        clock_columns(plan).next().is_some() || time_zone(spec, plan, &Self::default()).is_some()
+        clock_columns(plan).next().is_some()
+            || time_zone(spec, plan, &Self::default()).is_some()
+            || !zoned_views(spec, plan).is_empty()
     }
 
-    /// Fails if a column lacks the zone that its conversion needs, and lists the defaults that change.
+    /// Fails if a column lacks the zone that its conversion needs, and lists the definitions that change.
     pub fn check(&self, spec: &JobSpec, plan: &Plan) -> Option<Check> {
         let [source, target] = self.names();
         let zones = format!("the source uses the time zone {source} and the target {target}");
-        let items = self.changed_defaults(spec, plan);
+        let items = self.changed_definitions(spec, plan);
         let check = match time_zone(spec, plan, self).filter(|_| !self.are_utc()) {
             Some(decision) => {
                 let columns = list_names(&decision.subjects);
@@ -47,14 +52,41 @@ impl ServerZones {
             }
             None if items.is_empty() => return None,
             None => Check::warning(TIME_ZONE_CHECK, CheckScope::Both, Code::CheckFound, zones)
-                .means("CURRENT_TIMESTAMP would fill new rows in another zone than the copied rows")
+                .means("defaults and views would compute dates and times in another zone")
                 .fix("-- give the target the source's time zone"),
         };
         Some(check.with_items(items))
     }
 
-    /// Returns the defaults that would store the local time of another zone than on the source.
-    pub(crate) fn changed_defaults(&self, spec: &JobSpec, plan: &Plan) -> Vec<Item> {
+    /// Returns the columns that a running job has converted as UTC, although a server is in another zone.
+    pub fn assumed_utc(&self, spec: &JobSpec, plan: &Plan) -> Vec<Item> {
+        let decision = time_zone(spec, plan, self).filter(|_| !self.are_utc());
+        let note = "a column that was added during CDC has a time zone on only one side, and its other \
+                    times were taken as UTC: if the application writes another zone, start a new job \
+                    with --time-zone";
+        let columns = decision.into_iter().flat_map(|decision| decision.subjects);
+        columns
+            .map(|name| zone_item(&name).with_note(note))
+            .collect()
+    }
+
+    /// Returns the defaults and views that would compute in another zone than on the source.
+    pub fn changed_definitions(&self, spec: &JobSpec, plan: &Plan) -> Vec<Item> {
+        let mut items = self.changed_defaults(spec, plan);
+        let [source, target] = self.names();
+        for (name, has_caveat) in zoned_views(spec, plan) {
+            // A target without zoned timestamps computes in UTC, whatever its session's zone is.
+            let zone = if has_caveat { UTC } else { target };
+            if self.source.is_some() && !is_same_zone(source, zone) {
+                let note =
+                    format!("view {name} computes dates and times in {zone} instead of {source}");
+                items.push(zone_item(&name).with_note(note));
+            }
+        }
+        items
+    }
+
+    fn changed_defaults(&self, spec: &JobSpec, plan: &Plan) -> Vec<Item> {
         if !self.differ() {
             return Vec::new();
         }
@@ -70,18 +102,13 @@ impl ServerZones {
             stated.is_none_or(|zone| is_same_zone(zone.name(), source))
         });
         let note = format!(
-            "CURRENT_TIMESTAMP stores the time in {target} instead of {source}: give the target the \
+            "a default stores the current time in {target} instead of {source}: give the target the \
              source's time zone, or pass --time-zone if the application's sessions set another one"
         );
         let items = changed.map(|pair| {
-            Item::omitted(
-                "time zone of",
-                &pair.name(),
-                Reason::NoEquivalent,
-                Consequence::Results,
-            )
-            .with_parent(pair.table.source.full_name())
-            .with_note(note.clone())
+            zone_item(&pair.name())
+                .with_parent(pair.table.source.full_name())
+                .with_note(note.clone())
         });
         items.collect()
     }
@@ -170,19 +197,56 @@ pub fn is_same_zone(left: &str, right: &str) -> bool {
     left == right || zones.is_some_and(|(left, right)| left.has_same_offsets(&right))
 }
 
-/// Returns the columns that both engines fill with the local time of the writing session.
+fn zone_item(name: &str) -> Item {
+    Item::omitted(
+        "time zone of",
+        name,
+        Reason::NoEquivalent,
+        Consequence::Results,
+    )
+}
+
+/// Returns the columns that both engines fill with the local date or time of the writing session.
 fn clock_columns(plan: &Plan) -> impl Iterator<Item = ColumnPair<'_>> {
     let is_translated = plan.source.engine != plan.target.engine;
+    let translator = Translator::new(Server::from(&plan.source), Server::from(&plan.target));
     ColumnPair::in_plan(plan).filter(move |pair| {
-        is_translated
-            && matches!(
+        let is_instant =
+            |column: &Column| matches!(column.canonical, CanonicalType::Timestamp { .. });
+        if !is_translated
+            || pair.target.default.is_none()
+            || is_instant(pair.source)
+            || is_instant(pair.target)
+        {
+            return false;
+        }
+        let Some(ColumnDefault::Expression(sql)) = &pair.source.default else {
+            return matches!(
                 pair.source.default,
                 Some(ColumnDefault::CurrentTimestamp { .. })
-            )
-            && matches!(pair.source.canonical, CanonicalType::DateTime { .. })
-            && matches!(pair.target.canonical, CanonicalType::DateTime { .. })
-            && pair.target.default.is_some()
+            );
+        };
+        let (rows, target) = (pair.table.rows(), &pair.table.target);
+        let position = target
+            .columns
+            .iter()
+            .position(|column| column == pair.target);
+        let translated =
+            position.map(|at| translator.expression(sql, Purpose::Default(at), rows, target));
+        matches!(translated, Some(Ok(default)) if default.reads_session_zone)
     })
+}
+
+/// Returns the translated views that depend on the session's zone, each with whether the target
+/// substitutes UTC for it.
+fn zoned_views(spec: &JobSpec, plan: &Plan) -> Vec<(String, bool)> {
+    let steps = port_objects(plan, spec).steps.into_iter();
+    let zoned = steps.filter_map(|step| {
+        let view = step.comparison.filter(|view| view.reads_session_zone)?;
+        let uses_utc = view.caveats.iter().any(|caveat| caveat == UTC_CAVEAT);
+        Some((step.object.source.name.clone(), uses_utc))
+    });
+    zoned.collect()
 }
 
 #[cfg(test)]

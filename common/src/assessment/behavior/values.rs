@@ -2,32 +2,28 @@
 
 use super::columns::{ColumnPair, casts_by_type, column_names};
 use super::evidence::{Scanned, is_unopposed};
-use super::own_schema;
-use crate::assessment::decision::{Decision, JobSetting, list_names};
+use crate::assessment::decision::{Decision, JobSetting};
 use crate::engine::type_name_parser::parse_canonical_type;
 use crate::engine::value_storage::SpecialType;
 use crate::plan::Plan;
-use crate::plan::mapping::case_insensitive::{ITEM_NAME, REMAINING_DIFFERENCES, lost_columns};
+use crate::plan::mapping::case_insensitive::lost_columns;
 use crate::plan::mapping::find_source_cast;
 use crate::schema::CanonicalType as T;
 use crate::spec::cast::CastClause;
 use crate::spec::job::JobSpec;
 
-/// Decides for the columns that ignore case only on the source. Those in unique keys are first.
-pub(crate) fn letter_case(spec: &JobSpec, plan: &Plan, scanned: &Scanned) -> Option<Decision> {
-    let (mut keys, mut others, mut opposed) = (Vec::new(), Vec::new(), Vec::new());
+/// Names the columns that ignore case only on the source. Those in unique keys are first.
+pub(crate) fn letter_case(plan: &Plan) -> Option<Decision> {
+    let (mut keys, mut others) = (Vec::new(), Vec::new());
     for table in &plan.tables {
         for lost in lost_columns(plan, table) {
             let column = table.source_name(&lost.column);
-            let name = format!("{}.{column}", table.source.full_name());
-            if !lost.is_unique {
-                others.push(name);
-                continue;
-            }
-            if plan.source.engine.facts().takes_any_value && !is_unopposed(scanned, table, column) {
-                opposed.push(name.clone());
-            }
-            keys.push(name);
+            let names = if lost.is_unique {
+                &mut keys
+            } else {
+                &mut others
+            };
+            names.push(format!("{}.{column}", table.source.full_name()));
         }
     }
     let mut description = "lookups become case-sensitive".to_owned();
@@ -35,30 +31,8 @@ pub(crate) fn letter_case(spec: &JobSpec, plan: &Plan, scanned: &Scanned) -> Opt
         description += ", unique keys accept values that differ only in case, and foreign keys do not match them";
     }
     let decision = Decision::new("case-insensitive", [keys, others].concat(), description)?;
-    let to = plan.target.engine.dialect().case_insensitive_type();
-    let Some(to) = to.filter(|_| {
-        spec.makes_tables()
-            && plan.source.engine != plan.target.engine
-            && spec.case_insensitive_type().is_none()
-    }) else {
-        let advice = "if the application relies on this, give these target columns a case-insensitive type or collation";
-        return Some(decision.with_choice(Vec::new(), advice));
-    };
-    let settings = vec![JobSetting::CaseInsensitive(to.to_owned())];
-    let advice = format!(
-        "they become {to}; {REMAINING_DIFFERENCES}; omit this if the application inspects its \
-         column types, as Gitea does; unique keys then need the acceptance changed-results:{ITEM_NAME}"
-    );
-    Some(if opposed.is_empty() {
-        // An application that manages its schema may reject a type that it does not know.
-        match own_schema::advise(spec, plan) {
-            Some(_) => decision.with_choice(settings, advice),
-            None => decision.with_fix(settings, advice),
-        }
-    } else {
-        let names = list_names(&opposed);
-        decision.with_choice(settings, format!("{advice}; keys of {names} may become equal, so assess the job again with this setting"))
-    })
+    let advice = "if the application relies on this, give these target columns a case-insensitive type or collation";
+    Some(decision.with_choice(Vec::new(), advice))
 }
 
 /// Decides for single-precision numbers that the target stores in double precision.

@@ -24,6 +24,7 @@ use crate::schema::{
     KeySample, TableSchema,
 };
 use crate::spec::cast::Cast;
+use crate::spec::job::cast_settings::CASE_SENSITIVE;
 use crate::spec::job::{
     DriftMode, DroppedTablePolicy, FollowMode, JobSpec, TargetMode, VerifyMode, exact_pattern,
 };
@@ -250,10 +251,11 @@ pub fn replication_job_spec(
         (false, true) => {}
         (false, false) => restrict_spec(&mut stream, plan, &tables),
     }
-    // A database file receives no new columns.
-    if let Some(name) = spec.case_insensitive_type()
-        && !plan.source.engine.facts().is_file
-    {
+    // A column that is added after the cutover does not bring an extension to the original source.
+    let source = plan.source.engine;
+    let needs_extension = to_source && source.dialect().case_insensitive_type().is_some();
+    let default = (needs_extension && source != plan.target.engine).then_some(CASE_SENSITIVE);
+    if let Some(name) = spec.case_insensitive_type().or(default) {
         stream.set_case_insensitive_type(name);
     }
     if stream.mirrors_schema() {
@@ -475,6 +477,12 @@ fn inverse_rule(table: &TablePlan, plan: &Plan) -> Option<TableRule> {
             ..ColumnRule::default()
         }));
     }
+    let added = table.target.columns.iter().skip(table.rows().columns.len());
+    columns.extend(added.map(|column| ColumnRule {
+        column: column.name.clone(),
+        drop: true,
+        ..ColumnRule::default()
+    }));
     let rename = (stored.name != table.source.name).then(|| table.source.name.clone());
     // Between databases of the same engine, values are checked only in tables that have a rule.
     let is_changed = is_same_engine(plan) && table.form == CellForm::Canonical;

@@ -88,6 +88,8 @@ fn plan_with_columns(spec: &JobSpec, more: Vec<Column>) -> Plan {
         native_ddl: None,
         native_key: None,
         non_transactional: false,
+        admits_violations: false,
+        sequence_ddl: Vec::new(),
         checks: Vec::new(),
         comment: String::new(),
         rows_estimate: 0,

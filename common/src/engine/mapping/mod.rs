@@ -5,4 +5,5 @@ pub(crate) mod column_defaults;
 pub(crate) mod documented_type_list;
 pub(crate) mod foreign_key_types;
 pub mod indexes_and_keys;
+pub(crate) mod label_order;
 pub(crate) mod type_checks;

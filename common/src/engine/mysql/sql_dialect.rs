@@ -185,6 +185,7 @@ impl SqlDialect for MysqlSql {
     fn case_insensitive_collation(&self, version: &str) -> Option<&'static str> {
         Some(match (is_mariadb(version), parse_version(version)) {
             (true, number) if number >= (10, 10) => "utf8mb4_uca1400_nopad_as_ci",
+            (true, _) => "utf8mb4_general_nopad_ci",
             (false, (8.., _)) => "utf8mb4_0900_as_ci",
             _ => "utf8mb4_general_ci",
         })
@@ -302,6 +303,18 @@ impl SqlDialect for MysqlSql {
     /// An expression key has no prefix length, so a long value would exceed the key size.
     fn has_expression_indexes(&self, version: &str, is_long: bool) -> bool {
         !is_mariadb(version) && !predates_expressions(version) && !is_long
+    }
+
+    fn has_invisible_key_columns(&self, version: &str) -> bool {
+        is_mariadb(version)
+    }
+
+    fn admits_check_violations(&self, version: &str) -> bool {
+        is_mariadb(version)
+    }
+
+    fn next_value(&self, name: &str, version: &str) -> Option<String> {
+        is_mariadb(version).then(|| format!("nextval(`{name}`)"))
     }
 }
 

@@ -1,5 +1,5 @@
-//! Maps tables from other engines to MySQL and MariaDB. Text columns get a binary NO PAD collation,
-//! so that distinct strings stay distinct.
+//! Maps tables from other engines to MySQL and MariaDB. Case-sensitive text gets a binary NO PAD
+//! collation, so that distinct strings stay distinct.
 
 use std::collections::BTreeSet;
 
@@ -86,8 +86,8 @@ pub(crate) fn finish_tables(
     let mut columns = tables.iter().flat_map(|table| &table.columns);
     if columns.any(has_collation) {
         mapping.notes.push(format!(
-            "text columns get the collation {collation}: =, LIKE and unique keys are \
-             case-sensitive. If the application relies on MySQL's case-insensitive default, \
+            "case-sensitive text columns get the collation {collation}, so =, LIKE and unique keys \
+             stay case-sensitive. If the application relies on MySQL's case-insensitive default, \
              add a cast with COLLATE or create the target tables yourself"
         ));
         if collation == "utf8mb4_bin" {

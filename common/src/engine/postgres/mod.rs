@@ -3,6 +3,7 @@
 mod alter_routines_and_sequences;
 mod ddl_tokens;
 mod domains;
+mod enum_types;
 pub(super) mod internal_options;
 mod normalize_expressions;
 mod object_syntax;
@@ -206,7 +207,28 @@ impl Dialect for PostgresDialect {
         if value_storage::is_indexed_json(table, column) {
             return Some((CanonicalType::Json, "jsonb".to_owned()));
         }
-        target_table_mapping::map_column_type(column)
+        let (canonical, native) = target_table_mapping::map_column_type(column)?;
+        let own_type = match &canonical {
+            CanonicalType::Enum { values } => enum_types::type_name(values),
+            _ => None,
+        };
+        Some((canonical, own_type.unwrap_or(native)))
+    }
+
+    fn earlier_column(
+        &self,
+        table: &TableSchema,
+        referring: &[&TableSchema],
+        column: &Column,
+    ) -> Option<(CanonicalType, String)> {
+        match column.canonical {
+            CanonicalType::Enum { .. } => target_table_mapping::map_column_type(column),
+            _ => self.column(table, referring, column),
+        }
+    }
+
+    fn create_type(&self, column: &Column) -> Option<String> {
+        enum_types::create_statement(column)
     }
 
     fn finish(
@@ -307,6 +329,9 @@ impl Dialect for PostgresDialect {
         match (&source.canonical, &target.canonical) {
             (T::Json, T::Json) if native == "jsonb" => {
                 Some("jsonb does not preserve white space or key order")
+            }
+            (T::Enum { .. }, _) if self.create_type(target).is_some() => {
+                Some("an enum type keeps the order of the values")
             }
             (T::Enum { .. }, _) => Some("the enum values become a CHECK constraint"),
             (

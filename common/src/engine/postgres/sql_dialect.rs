@@ -238,6 +238,10 @@ impl SqlDialect for PostgresSql {
         Some("((CAST({0} AS text) COLLATE \"C\" ~ '[^ -~]') IS TRUE)")
     }
 
+    fn next_value(&self, name: &str, _: &str) -> Option<String> {
+        Some(format!("nextval('\"{name}\"'::regclass)"))
+    }
+
     fn called_sequence<'a>(&self, default: &'a str) -> Option<&'a str> {
         let name = default
             .strip_prefix("nextval('")

@@ -161,8 +161,7 @@ impl Dialect for SqliteDialect {
         _: &[&TableSchema],
         column: &Column,
     ) -> Option<(CanonicalType, String)> {
-        target_table_mapping::earlier_text_type(column)
-            .or_else(|| target_table_mapping::map_column_type(table, column))
+        target_table_mapping::earlier_column_type(table, column)
     }
 
     fn finish(

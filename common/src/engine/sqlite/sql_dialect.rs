@@ -193,6 +193,10 @@ impl SqlDialect for SqliteSql {
         }
     }
 
+    fn case_insensitive_collation(&self, _: &str) -> Option<&'static str> {
+        Some("NOCASE")
+    }
+
     fn template(&self, operation: Operation, _: &str) -> Option<&'static str> {
         use Operation as O;
         Some(match operation {

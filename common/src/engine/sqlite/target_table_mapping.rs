@@ -28,7 +28,7 @@ pub(crate) fn finish_tables(
     }
     for (source, table) in sources.iter().zip(tables.iter_mut()) {
         column_defaults::replace_sequence_default(table, context.from);
-        let rowid_key = rowid_key(source).map(|column| column.name.clone());
+        let rowid_key = integer_key(source).map(|column| column.name.clone());
         for column in &mut table.columns {
             restrict_auto_increment(&source.name, column, rowid_key.as_deref(), mapping);
         }
@@ -59,8 +59,8 @@ pub(crate) fn finish_tables(
     indexes_and_keys::map_foreign_keys(tables, Engine::Sqlite, mapping);
 }
 
-/// Returns the column that becomes `INTEGER PRIMARY KEY`, the alias of the rowid.
-fn rowid_key(table: &TableSchema) -> Option<&Column> {
+/// Returns the column that can become `INTEGER PRIMARY KEY`, the alias of the rowid.
+fn integer_key(table: &TableSchema) -> Option<&Column> {
     let [key] = table.primary_key.as_slice() else {
         return None;
     };
@@ -94,6 +94,7 @@ fn restrict_auto_increment(
         // The default calls nextval() on a sequence that is not migrated.
         column.default = None;
     } else if rowid_key == Some(&column.name)
+        && column.native_type.eq_ignore_ascii_case("INTEGER")
         && let Some(default) = column.default.take()
     {
         let clause = match default {
@@ -117,12 +118,37 @@ fn restrict_auto_increment(
     }
 }
 
-/// Chooses the canonical and SQLite type for a column, or returns `None` if no type fits.
+/// Chooses the canonical and SQLite type for a column, or returns `None` if no type fits. SQLite generates
+/// a missing rowid, so a key becomes one only if the source generates it too.
 pub(crate) fn map_column_type(
     table: &TableSchema,
     column: &Column,
 ) -> Option<(CanonicalType, String)> {
-    let is_rowid = rowid_key(table).is_some_and(|key| key.name == column.name);
+    let is_generated =
+        column.auto_increment || matches!(column.default, Some(ColumnDefault::Expression(_)));
+    column_type(column, is_generated && is_integer_key(table, column))
+}
+
+/// Like [`map_column_type`], but as Sterna 0.2 did: every integer key is a rowid, and wide numbers are text.
+pub(crate) fn earlier_column_type(
+    table: &TableSchema,
+    column: &Column,
+) -> Option<(CanonicalType, String)> {
+    let native = match column.canonical {
+        CanonicalType::Numeric => "NUMERIC_TEXT".to_owned(),
+        CanonicalType::Decimal { precision, scale } if precision > 15 && scale > 8 => {
+            format!("DECIMAL_TEXT({precision},{scale})")
+        }
+        _ => return column_type(column, is_integer_key(table, column)),
+    };
+    Some((column.canonical.clone(), native))
+}
+
+fn is_integer_key(table: &TableSchema, column: &Column) -> bool {
+    integer_key(table).is_some_and(|key| key.name == column.name)
+}
+
+fn column_type(column: &Column, is_rowid: bool) -> Option<(CanonicalType, String)> {
     let canonical = match &column.canonical {
         CanonicalType::Int { bits: 64, .. } if is_rowid => CanonicalType::Int {
             bits: 64,
@@ -131,18 +157,6 @@ pub(crate) fn map_column_type(
         other => other.clone(),
     };
     Some((canonical, declared_type(column, is_rowid)?))
-}
-
-/// Returns the text type in which Sterna 0.2 stored a number, if it did.
-pub(crate) fn earlier_text_type(column: &Column) -> Option<(CanonicalType, String)> {
-    let native = match column.canonical {
-        CanonicalType::Numeric => "NUMERIC_TEXT".to_owned(),
-        CanonicalType::Decimal { precision, scale } if precision > 15 && scale > 8 => {
-            format!("DECIMAL_TEXT({precision},{scale})")
-        }
-        _ => return None,
-    };
-    Some((column.canonical.clone(), native))
 }
 
 fn declared_type(column: &Column, rowid_key: bool) -> Option<String> {

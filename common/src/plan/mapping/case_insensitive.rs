@@ -1,7 +1,9 @@
 //! Keeps text columns case-insensitive on another engine, and reports those that stop being so.
 //!
-//! The target's case-insensitive type has no length. A column keeps its length in its canonical
-//! type, against which values are checked, and in a CHECK constraint.
+//! A column gets the target's case-insensitive type or collation. That type has no length, so the column
+//! keeps its length in its canonical type, against which values are checked, and in a CHECK constraint.
+
+use std::collections::BTreeSet;
 
 use super::casts::{find_cast, find_origin};
 use super::existing_tables::find_existing_table;
@@ -12,21 +14,14 @@ use crate::schema::inventory::{Consequence, Item, Reason};
 use crate::schema::table_index::TableIndex;
 use crate::schema::{CanonicalType, CheckConstraint, Column, Engine, TableSchema};
 use crate::spec::job::JobSpec;
+use crate::spec::job::cast_settings::CASE_SENSITIVE;
 use crate::spec::transform_rules::TableRule;
 
-/// Name of the preflight check that the target provides the type.
-pub const CHECK_NAME: &str = "case-insensitive";
-
 /// Name of the item that stands for all columns that ignore case on only one side.
-pub(crate) const ITEM_NAME: &str = "case-sensitivity";
+const ITEM_NAME: &str = "case-sensitivity";
 
 /// Number of key columns that the item's note lists.
 const KEYS_SHOWN_MAX: usize = 8;
-
-/// What the setting `case_insensitive` does not preserve.
-pub(crate) const REMAINING_DIFFERENCES: &str = "accents, trailing spaces and the case of enum labels are significant on the target, its locale \
-     decides the case of non-ASCII letters, and a parameter that the driver types as varchar, as \
-     JDBC does by default, is compared exactly";
 
 /// A column that ignores case on the source, but not on the target.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,8 +42,8 @@ pub fn lost_columns(plan: &Plan, table: &TablePlan) -> Vec<LostColumn> {
     }))
 }
 
-/// Returns one item for the columns that ignore case on only one side. It needs acceptance if one of
-/// them is in a unique key. `existing` has the target tables that the job does not create.
+/// Returns one item for the columns that ignore case on only one side, because of a cast, the job's
+/// setting, or a table among the `existing` ones. It needs acceptance if one of them is in a unique key.
 pub(crate) fn changed_sensitivity(
     plan: &Plan,
     spec: &JobSpec,
@@ -91,37 +86,26 @@ pub(crate) fn changed_sensitivity(
             }
         }
     }
-    is_changed.then(|| {
-        Item::omitted(
-            "text",
-            ITEM_NAME,
-            Reason::NoEquivalent,
-            Consequence::Results,
-        )
-        .with_note(describe_keys(&keys, plan, spec))
-        .implied_if(keys.is_empty())
-    })
+    let is_chosen = spec.case_insensitive_type() == Some(CASE_SENSITIVE);
+    is_changed.then(|| item(describe_keys(&keys, spec)).implied_if(keys.is_empty() || is_chosen))
+}
+
+/// Returns the item that stands for all columns that ignore case on only one side.
+pub fn item(note: String) -> Item {
+    let (reason, consequence) = (Reason::NoEquivalent, Consequence::Results);
+    Item::omitted("text", ITEM_NAME, reason, consequence).with_note(note)
 }
 
 /// Returns the note that names the key columns and the remedy; empty if there are none.
-fn describe_keys(keys: &[String], plan: &Plan, spec: &JobSpec) -> String {
+fn describe_keys(keys: &[String], spec: &JobSpec) -> String {
     let names = match keys.split_at(keys.len().min(KEYS_SHOWN_MAX)) {
         ([], _) => return String::new(),
         (all, []) => all.join(", "),
         (first, others) => format!("{} and {} more", first.join(", "), others.len()),
     };
-    let (from, to) = (plan.source.engine, plan.target.engine);
-    let collation = to
-        .sql_dialect()
-        .case_insensitive_collation(&plan.target.version);
-    let type_name = to.dialect().case_insensitive_type();
-    let type_name = type_name.or(collation.and(from.dialect().case_insensitive_type()));
-    let remedy = match type_name {
-        Some(name) if spec.makes_tables() && spec.case_insensitive_type().is_none() => {
-            format!("pass --case-insensitive {name} (`case_insensitive` in a job file)")
-        }
-        _ if spec.makes_tables() => "cast them to a matching type or collation".to_owned(),
-        _ => "give the target columns a matching type or collation".to_owned(),
+    let remedy = match spec.makes_tables() {
+        true => "cast them to a matching type or collation",
+        false => "give the target columns a matching type or collation",
     };
     format!(
         "lookups and unique keys on {names} ignore case on only one side: to keep their behavior, \
@@ -174,96 +158,107 @@ fn ignores_case(
             .is_some()
 }
 
-/// Applies the setting in the other direction, as reverse replication does: a new column of the
-/// case-insensitive type gets this collation.
-pub(super) fn reverse_collation(
-    source: &Column,
-    context: &MappingContext<'_>,
-    spec: &JobSpec,
-) -> Option<String> {
-    let is_needed =
-        spec.case_insensitive_type().is_some() && context.from.dialect().folds_case(source);
-    let collation = context
-        .to
-        .sql_dialect()
-        .case_insensitive_collation(context.version);
-    collation.filter(|_| is_needed).map(str::to_owned)
-}
-
-/// Refuses the setting where it would have no effect.
+/// Refuses a type that neither side has, or that would have no effect.
 pub(super) fn validate(
     context: &MappingContext<'_>,
     spec: &JobSpec,
     mapping: &mut MappingDiagnostics,
 ) {
-    let Some(wanted) = spec.case_insensitive_type() else {
+    let stated = spec.case_insensitive_type();
+    let Some(wanted) = stated.filter(|name| *name != CASE_SENSITIVE) else {
         return;
     };
-    let has_collation = context
-        .to
-        .sql_dialect()
-        .case_insensitive_collation(context.version)
-        .is_some();
-    if has_collation
-        && context
-            .from
-            .dialect()
-            .case_insensitive_type()
-            .is_some_and(|name| name.eq_ignore_ascii_case(wanted))
-    {
-        return;
-    }
-    let problem = match context.to.dialect().case_insensitive_type() {
+    let known = [context.to, context.from].map(|engine| engine.dialect().case_insensitive_type());
+    let problem = match known.into_iter().flatten().next() {
         _ if context.from == context.to => "it applies only between different engines".to_owned(),
         Some(name) if name.eq_ignore_ascii_case(wanted) => return,
-        Some(name) => format!("the only supported type is {name}"),
-        None => format!(
-            "{} has no such type; cast the columns to a type with a collation",
-            context.to.title()
-        ),
+        Some(name) => format!("the supported values are {name} and {CASE_SENSITIVE}"),
+        None => format!("neither engine has such a type; the only other value is {CASE_SENSITIVE}"),
     };
     mapping
         .spec
         .push(format!("case_insensitive = {wanted:?}: {problem}"));
 }
 
-/// Applies the setting to the columns without a cast. A column that references a case-insensitive
-/// one gets the type too, because the target could not create the foreign key otherwise.
+/// Makes the columns without a cast ignore case if their source columns do.
 pub(super) fn assign_types(
     sources: &[&TableSchema],
     tables: &mut [TableSchema],
     context: &MappingContext<'_>,
     spec: &JobSpec,
 ) {
-    let dialect = context.to.dialect();
-    let Some(name) = spec
-        .case_insensitive_type()
-        .and(dialect.case_insensitive_type())
-    else {
+    if !spec.keeps_case_insensitivity() {
         return;
-    };
-    for (source, table) in sources.iter().zip(tables.iter_mut()) {
+    }
+    let (from, to) = (context.from, context.to);
+    let type_name = to.dialect().case_insensitive_type();
+    let collation = to.sql_dialect().case_insensitive_collation(context.version);
+    let mut assigned = BTreeSet::new();
+    for (no, (source, table)) in sources.iter().zip(&*tables).enumerate() {
         let origin = find_origin(spec, source);
-        for (column, target) in source.columns.iter().zip(&mut table.columns) {
-            if is_text(context.to, target)
-                && ignores_case(context.from, source, origin.rule, column)
+        for (position, column) in source.columns.iter().enumerate() {
+            // Where only a key ignores case, lookups would change too, so the user must name the type.
+            let is_wanted = || {
+                let original = before_rule(origin.rule, column);
+                spec.case_insensitive_type().is_some()
+                    || (from.sql_dialect().collation(source, &original)).is_insensitive
+            };
+            if is_text(to, &table.columns[position])
+                && ignores_case(from, source, origin.rule, column)
                 && find_cast(spec, &origin, column).is_none()
+                && is_wanted()
             {
-                target.native_type = name.to_owned();
+                assigned.insert((no, position));
             }
         }
     }
-    let pairs = foreign_key_types::foreign_key_column_pairs(tables);
-    let mut is_changed = true;
-    while std::mem::take(&mut is_changed) {
-        for (child, parent) in &pairs {
-            let is_needed = tables[parent.0].columns[parent.1].native_type == name;
-            let column = &mut tables[child.0].columns[child.1];
-            if is_needed && is_text(context.to, column) && column.native_type != name {
-                column.native_type = name.to_owned();
-                is_changed = true;
+    if !to.facts().takes_any_value {
+        follow_references(tables, to, &mut assigned);
+    }
+    for (no, position) in assigned {
+        let column = &mut tables[no].columns[position];
+        match type_name {
+            Some(name) => name.clone_into(&mut column.native_type),
+            None => column.collation = collation.map(str::to_owned),
+        }
+    }
+}
+
+/// Makes each column of a foreign key compare like the column that it references, because the target
+/// could not create the key otherwise. `assigned` has the table and column numbers that will ignore case.
+fn follow_references(tables: &[TableSchema], to: Engine, assigned: &mut BTreeSet<(usize, usize)>) {
+    let column = |(no, position): (usize, usize)| &tables[no].columns[position];
+    let mut pairs = foreign_key_types::foreign_key_column_pairs(tables);
+    pairs.retain(|(child, _)| is_text(to, column(*child)));
+    // Columns are first removed and then added, so that one with two different parents settles.
+    for ignores_case in [false, true] {
+        let mut is_changed = true;
+        while std::mem::take(&mut is_changed) {
+            for (child, parent) in &pairs {
+                let has_type = to.dialect().case_insensitive_type()
+                    == Some(column(*parent).native_type.as_str());
+                is_changed |= match (ignores_case, has_type || assigned.contains(parent)) {
+                    (false, false) => assigned.remove(child),
+                    (true, true) => assigned.insert(*child),
+                    _ => false,
+                };
             }
         }
+    }
+}
+
+/// Keeps CDC from bringing the type's extension to a schema that the job has not created. `tables` are the
+/// job's current ones.
+pub fn avoid_new_type(spec: &mut JobSpec, plan: &Plan, tables: &[TablePlan]) {
+    let dialect = plan.target.engine.dialect();
+    let mut columns = tables.iter().flat_map(|table| &table.target.columns);
+    if !spec.makes_tables()
+        && spec.case_insensitive_type().is_none()
+        && plan.source.engine != plan.target.engine
+        && dialect.case_insensitive_type().is_some()
+        && !columns.any(|column| dialect.folds_case(column))
+    {
+        spec.set_case_insensitive_type(CASE_SENSITIVE);
     }
 }
 
@@ -318,7 +313,8 @@ pub(super) fn note_differences(
         }
     }
     indexes_and_keys::note_collations(&sensitive, table, from, mapping);
-    if !keys.is_empty() && to.dialect().case_insensitive_type().is_some() {
+    if !keys.is_empty() && from.dialect().case_insensitive_type().is_none() && !from.facts().is_file
+    {
         mapping.notes.push(format!(
             "{}: a unique key on {} ignores case, but not accents or trailing spaces",
             source.name,

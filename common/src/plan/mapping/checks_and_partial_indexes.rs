@@ -3,13 +3,16 @@
 
 use std::collections::BTreeSet;
 
+use super::casts::{find_cast, find_origin};
 use super::conversions::time_zones;
 use crate::engine::{MappingContext, MappingDiagnostics, identifiers};
 use crate::schema::{
-    CanonicalType, CheckConstraint, Column, Index, IndexColumn, Omission, PartialIndex, TableSchema,
+    CanonicalType, CheckConstraint, Column, GeneratedExpression, Index, IndexColumn, Omission,
+    PartialIndex, TableSchema,
 };
 use crate::spec::job::JobSpec;
-use crate::sql::condition::{index_keys, not_null_columns, where_clause};
+use crate::spec::transform_rules::ColumnRule;
+use crate::sql::condition::{index_keys, not_null_columns, references_column, where_clause};
 use crate::sql::translate::{Purpose, TranslatedExpression};
 
 /// The total length of strings that fits in an index entry on every engine, next to other keys.
@@ -36,7 +39,7 @@ pub(crate) fn map_check_constraints(
         {
             continue;
         }
-        let mut checks = Vec::new();
+        let (mut checks, mut is_exact) = (Vec::new(), true);
         for check in std::mem::take(&mut table.checks) {
             let title = format!(
                 "{}: the CHECK constraint {}",
@@ -52,6 +55,7 @@ pub(crate) fn map_check_constraints(
                 spec,
             ) {
                 Ok(translated) => {
+                    is_exact &= translated.caveats.is_empty();
                     let note = |caveat: &String| format!("{title} is migrated, but {caveat}");
                     mapping.notes.extend(translated.caveats.iter().map(note));
                     if let Some(caveat) = &translated.exemption {
@@ -81,8 +85,28 @@ pub(crate) fn map_check_constraints(
             }
             checks.push(CheckConstraint { name, expression });
         }
+        table.admits_violations =
+            !checks.is_empty() && is_exact && keeps_violations(source, context, spec);
         table.checks = checks;
     }
+}
+
+/// Returns whether a row that violates an exactly translated constraint must have violated the source's
+/// too, and the target can store it. The original source keeps enforcing its constraints after a cutover.
+fn keeps_violations(source: &TableSchema, context: &MappingContext<'_>, spec: &JobSpec) -> bool {
+    let (origin, target) = (find_origin(spec, source), context.to.sql_dialect());
+    let is_changed = |column: &Column| {
+        let rule = origin.column_rule(&column.name);
+        rule.is_some_and(ColumnRule::changes_values) || find_cast(spec, &origin, column).is_some()
+    };
+    let is_constrained = |column: &&Column| {
+        let mut checks = source.checks.iter();
+        checks.any(|check| references_column(&check.expression, context.from, &column.name))
+    };
+    context.from != context.to
+        && spec.reverse.is_none()
+        && target.admits_check_violations(context.version)
+        && !source.columns.iter().filter(is_constrained).any(is_changed)
 }
 
 /// Translates an expression of a constraint or index. MySQL forbids both on AUTO_INCREMENT columns
@@ -133,7 +157,7 @@ pub(crate) fn map_partial_indexes(
 ) {
     for index in std::mem::take(&mut table.indexes) {
         let title = format!("index {} of {}", index.name, source.full_name());
-        match map_index(&index, source, table, context, spec) {
+        match map_index(&index, source, table, context, spec, mapping) {
             Ok((mapped, caveats)) => {
                 let caveats = caveats.iter().filter(|_| index.unique);
                 mapping
@@ -154,9 +178,10 @@ pub(crate) fn map_partial_indexes(
 fn map_index(
     index: &Index,
     source: &TableSchema,
-    table: &TableSchema,
+    table: &mut TableSchema,
     context: &MappingContext<'_>,
     spec: &JobSpec,
+    mapping: &mut MappingDiagnostics,
 ) -> Result<(Index, BTreeSet<String>), String> {
     let (mut mapped, mut caveats) = (index.clone(), BTreeSet::new());
     if !index.columns.is_empty() {
@@ -180,7 +205,13 @@ fn map_index(
     // predicate have a NULL in their key.
     let selector = format!("CASE WHEN {predicate} THEN 1 END");
     let needs_selector = index.unique && !has_partial && !excludes_only_nulls(&partial, context);
-    if needs_selector {
+    if needs_selector && !partial.columns.is_empty() && can_add_columns(context, spec) {
+        let translated = translate(&selector, Purpose::UniqueKey, source, table, context, spec)
+            .map_err(|reason| format!("in the condition {predicate}, {reason}"))?;
+        let selector = add_selector_column(table, index, translated.sql, context, mapping);
+        mapped.columns = [partial.columns, vec![selector]].concat();
+        return Ok((mapped, BTreeSet::from_iter(translated.caveats)));
+    } else if needs_selector {
         if let Some(keys) = &mut keys {
             keys.push((&selector, false));
         }
@@ -210,6 +241,45 @@ fn map_index(
         });
     }
     Ok((mapped, caveats))
+}
+
+/// The original source gets no columns that its application has not declared.
+fn can_add_columns(context: &MappingContext<'_>, spec: &JobSpec) -> bool {
+    let target = context.to.sql_dialect();
+    target.has_invisible_key_columns(context.version)
+        && spec.reverse.is_none()
+        && !spec.has_earlier_defaults
+}
+
+/// Appends the column that is NULL in the rows outside a partial index, which a unique key with that
+/// column therefore ignores.
+fn add_selector_column(
+    table: &mut TableSchema,
+    index: &Index,
+    expression: String,
+    context: &MappingContext<'_>,
+    mapping: &mut MappingDiagnostics,
+) -> IndexColumn {
+    let mut name = format!("covered_by_{}", index.name);
+    identifiers::shorten_identifier(&mut name, context.to, "column", &table.name, mapping);
+    mapping.notes.push(format!(
+        "{}: the invisible column {name} stands for the condition of index {}",
+        table.full_name(),
+        index.name
+    ));
+    table.columns.push(Column {
+        is_implicit: true,
+        generated: Some(GeneratedExpression {
+            expression,
+            stored: false,
+        }),
+        ..Column::new(&name, "TINYINT(1)", CanonicalType::Bool)
+    });
+    IndexColumn {
+        name,
+        prefix: None,
+        descending: false,
+    }
 }
 
 /// Returns whether an index covers every row in which none of its columns is NULL.

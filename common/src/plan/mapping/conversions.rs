@@ -40,7 +40,9 @@ pub(super) fn choose_conversion(
         ((Some(S::ExtendedGeometry(_)), Some(S::WkbGeometry)), _) => C::ExtendedToWkb,
         ((Some(S::WkbGeometry), _) | (_, Some(S::WkbGeometry)), _) => return None,
         ((Some(S::Duration), _), Some(unit_ns)) if is_number(to) => C::DurationToNumber { unit_ns },
-        ((Some(S::Duration), _), None) if is_string && to.is_dated() => C::DurationToTimestamp,
+        ((Some(S::Duration), _), None) if to.is_dated() && reader.says_less(source, true) => {
+            C::DurationToTimestamp
+        }
         ((Some(S::Duration), _), _) => return None,
         ((_, Some(S::Duration)), Some(unit_ns)) if is_countable => C::NumberToDuration { unit_ns },
         // On the other engines, the type of durations is also that of times of day.

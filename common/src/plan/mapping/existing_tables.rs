@@ -145,6 +145,8 @@ pub(crate) fn adopt_existing_table(
         adopt_declared_types(table, found, target.engine, spec);
         return false;
     }
+    let is_stored = |column: &Column| found.column(&column.name).is_some();
+    (table.columns).retain(|column| !column.is_index_selector() || is_stored(column));
     let (mut problems, mut strict) = (Vec::new(), Vec::new());
     for column in &mut table.columns {
         let same = |own: &&Column| names.alike(&own.name, &column.name);
@@ -181,6 +183,12 @@ pub(crate) fn adopt_existing_table(
             strict.join(", ")
         ));
     }
+    adopt_constraints(table, found, spec);
+    true
+}
+
+fn adopt_constraints(table: &mut TableSchema, found: &TableSchema, spec: &JobSpec) {
+    table.admits_violations = false;
     table.primary_key.clone_from(&found.primary_key);
     table.auto_increment = table.auto_increment.max(found.auto_increment);
     table.foreign_keys.clone_from(&found.foreign_keys);
@@ -195,5 +203,4 @@ pub(crate) fn adopt_existing_table(
     for index in &mut table.indexes {
         index.native = None;
     }
-    true
 }

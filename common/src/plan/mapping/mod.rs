@@ -526,7 +526,6 @@ fn map_columns(
         };
         match mapped {
             Some((canonical, native)) => {
-                column.collation = case_insensitive::reverse_collation(column, context, spec);
                 column.canonical = canonical;
                 column.native_type = native;
             }

@@ -18,7 +18,13 @@ pub fn patched_definition(
         ..own.clone()
     };
     let (rules, mut kept) = (&engine.facts().names, Vec::new());
-    for column in &new.columns {
+    // The user's table has keys of its own, without the columns that stand for their conditions.
+    let is_wanted = |column: &&Column| {
+        !column.is_index_selector()
+            || old.column(&column.name).is_none()
+            || own.column(&column.name).is_some()
+    };
+    for column in new.columns.iter().filter(is_wanted) {
         let before = match origins.get(&column.name) {
             Some(ColumnOrigin::Kept(name)) => old
                 .column(name)
@@ -51,6 +57,9 @@ pub fn patched_definition(
         .retain(|check| !dropped.iter().any(|it| it.name == check.name));
     let added = new.checks.iter().filter(|it| !old.checks.contains(it));
     table.checks.extend(added.cloned());
+    let sequences = new.sequence_ddl.iter();
+    let added = sequences.filter(|sql| !old.sequence_ddl.contains(sql));
+    table.sequence_ddl.extend(added.cloned());
     table
 }
 
@@ -62,14 +71,17 @@ fn patch<T: Clone + PartialEq>(own: &mut T, old: &T, new: &T) {
 
 /// Returns whether an enum only gains values that its type name does not list, so that the column can
 /// keep its `own` type.
-fn extends_enum_type(own: &Column, old: &Column, new: &Column) -> bool {
+fn extends_enum_type(engine: Engine, own: &Column, old: &Column, new: &Column) -> bool {
     use CanonicalType::Enum;
     let (Enum { .. }, Enum { values: before }, Enum { values: after }) =
         (&own.canonical, &old.canonical, &new.canonical)
     else {
         return false;
     };
-    old.native_type == new.native_type
+    let dialect = engine.dialect();
+    let is_named = old.native_type == new.native_type || dialect.create_type(new).is_some();
+    is_named
+        && dialect.create_type(own).is_none()
         && before.len() < after.len()
         && before.iter().all(|it| after.contains(it))
 }
@@ -96,7 +108,7 @@ fn with_own_time_type(own: &Column, old: &Column, new: &Column) -> Option<Column
 
 fn patched_column(engine: Engine, own: &Column, old: &Column, new: &Column) -> Column {
     let mut column = own.clone();
-    if extends_enum_type(own, old, new) {
+    if extends_enum_type(engine, own, old, new) {
         column.canonical.clone_from(&new.canonical);
     } else if let Some(kept) = with_own_time_type(own, old, new) {
         column = kept;
@@ -117,6 +129,13 @@ fn patched_column(engine: Engine, own: &Column, old: &Column, new: &Column) -> C
             {
                 column.native_type = native;
             }
+        }
+        // The user has chosen text for the enum.
+        if dialect.create_type(new).is_some()
+            && dialect.is_called_text(own)
+            && let Some((_, native)) = dialect.earlier_column(&TableSchema::default(), &[], new)
+        {
+            column.native_type = native;
         }
         if old.charset.is_some() != new.charset.is_some()
             || std::mem::discriminant(&old.canonical) != std::mem::discriminant(&new.canonical)

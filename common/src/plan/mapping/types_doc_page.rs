@@ -77,11 +77,11 @@ in advance and reports what it omits.
 
 ## Differences that affect only future writes
 
-- Text is compared bytewise on the target, so distinct values never become duplicates. The collation
-  is `utf8mb4_0900_bin` in MySQL, `utf8mb4_nopad_bin` in MariaDB, the database's deterministic
-  default in PostgreSQL, and BINARY in SQLite. A note reports each unique key that becomes less
-  strict. A cast to a collation that treats distinct values as equal is Guarded with `row-identity`.
-  So is the setting [`case_insensitive`](../guides/case-insensitive-text.md).
+- Text that ignores case in the source [ignores case on the target](../guides/case-insensitive-text.md).
+  Other text is compared bytewise, so distinct values never become duplicates. The collation is
+  `utf8mb4_0900_bin` in MySQL, `utf8mb4_nopad_bin` in MariaDB, the database's deterministic default
+  in PostgreSQL, and BINARY in SQLite. A cast to a collation that treats distinct values as equal is
+  Guarded with `row-identity`.
 - Defaults, CHECK constraints, generated columns and indexes are [translated](sql-translation.md) or
   reported. A generated column that is not translated becomes an ordinary column with its values.
 - Defaults that are invalid for the column's type (SQLite accepts `INT DEFAULT 7.89`) and foreign key

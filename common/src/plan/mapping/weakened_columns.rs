@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::casts::{TableOrigin, find_cast};
+use crate::engine::mapping::label_order::is_alphabetical;
 use crate::engine::type_name_parser::parse_canonical_type;
 use crate::engine::{MappingContext, MappingDiagnostics};
 use crate::schema::{CanonicalType, Column, Engine, Omission, TableSchema};
@@ -19,7 +20,7 @@ pub(super) fn report(
 ) {
     if !context.onto && context.from != context.to {
         report_shortened(tables, origin, spec, mapping);
-        report_enum_order(tables, origin, context.to, spec, mapping);
+        report_label_order(tables, origin, context.to, spec, mapping);
     }
 }
 
@@ -55,8 +56,8 @@ fn report_shortened(
     }
 }
 
-/// Reports the enums that become text on `engine` and sort differently, unless a cast asks for it.
-fn report_enum_order(
+/// Reports the enums and sets whose values compare differently on `engine`, unless a cast asks for it.
+fn report_label_order(
     (source, target): (&TableSchema, &TableSchema),
     origin: &TableOrigin<'_>,
     engine: Engine,
@@ -64,41 +65,44 @@ fn report_enum_order(
     mapping: &mut MappingDiagnostics,
 ) {
     for (from, to) in source.columns.iter().zip(&target.columns) {
-        let (CanonicalType::Enum { values }, Some(CanonicalType::Text { .. })) = (
-            &from.canonical,
+        let is_text = matches!(
             parse_canonical_type(engine, &to.native_type),
-        ) else {
-            continue;
-        };
-        let collation = engine.sql_dialect().collation(target, to);
-        let is_sorted = values.is_sorted_by(|left, right| {
-            left < right && (collation.sorts_by_code_point || precedes_in_any_locale(left, right))
-        });
+            Some(CanonicalType::Text { .. })
+        );
         // A column whose mapping has lost the labels does not enforce them either.
-        if (is_sorted && to.canonical == from.canonical) || find_cast(spec, origin, from).is_some()
-        {
-            continue;
-        }
+        let is_sorted = |labels: &[String]| {
+            let collation = engine.sql_dialect().collation(target, to);
+            is_alphabetical(labels, collation.sorts_by_code_point) && to.canonical == from.canonical
+        };
+        let (kind, effect) = match &from.canonical {
+            _ if find_cast(spec, origin, from).is_some() => continue,
+            CanonicalType::Enum { values } if is_text && !is_sorted(values) => (
+                "enum order of",
+                "ORDER BY uses the text of its labels instead of their order",
+            ),
+            CanonicalType::Enum { values }
+                if engine.dialect().lists_values(to) && !is_sorted(values) =>
+            {
+                (
+                    "enum order of",
+                    "<, >, MIN and MAX use the text of its labels instead of their order",
+                )
+            }
+            CanonicalType::Set { values } if is_text && values.len() > 1 => (
+                "member order of",
+                "neither ORDER BY nor a new value follows the order of the members",
+            ),
+            _ => continue,
+        };
         let (table, declared) = (source.full_name(), &from.native_type);
         let note = format!(
-            "{table}.{} becomes {}, so ORDER BY uses the text of its labels instead \
-             of their order in {declared}",
+            "{table}.{} becomes {}, so {effect} in {declared}",
             from.name, to.native_type
         );
-        let omission = Omission::column_clause("enum order of", &table, &from.name, declared, note);
-        mapping.omit(omission);
+        mapping.omit(Omission::column_clause(
+            kind, &table, &from.name, declared, note,
+        ));
     }
-}
-
-/// Returns whether a linguistic collation also puts `left` first. Such collations disagree with code
-/// points about letter case, punctuation and accents.
-fn precedes_in_any_locale(left: &str, right: &str) -> bool {
-    let mut pairs = left.chars().zip(right.chars());
-    let difference = pairs.find(|(left, right)| left != right);
-    difference.is_none_or(|(left, right)| {
-        let [left, right] = [left, right].map(|character| character.to_ascii_lowercase());
-        left.is_ascii_alphanumeric() && right.is_ascii_alphanumeric() && left < right
-    })
 }
 
 /// Reports each sequence that several counters replace. `taken` names the `targets` that exist.
@@ -129,6 +133,11 @@ pub(super) fn report_shared_sequences(
             "{columns} share sequence {sequence}, but get separate counters that issue the same \
              numbers"
         );
-        mapping.omit(Omission::new("shared sequence", sequence, &columns, note));
+        mapping.omit(Omission::new(
+            Omission::SHARED_SEQUENCE,
+            sequence,
+            &columns,
+            note,
+        ));
     }
 }

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use super::{on_update, unsupported_kind_reason};
+use super::{is_other_product, on_update, unsupported_kind_reason};
 use crate::plan::Plan;
 use crate::schema::inventory::{Consequence, Disposition, Inventory, Item, Notes, Reason};
 use crate::schema::ported_object::PortState;
+use crate::schema::table_index::TableIndex;
 use crate::schema::{Omission, SchemaObject};
 use crate::spec::job::JobSpec;
 use crate::sql::translate::has_check_option;
@@ -51,9 +52,9 @@ impl Plan {
         inventory
     }
 
-    /// Between engines, an omitted definition that affects writes changes results.
+    /// Between products, an omitted definition that affects writes changes results.
     fn classify_writes(&self, inventory: &mut Inventory) {
-        if self.source.engine == self.target.engine || !self.strategy.gates_every_harm {
+        if !is_other_product(&self.source, &self.target) || !self.strategy.gates_every_harm {
             return;
         }
         for item in &mut inventory.items {
@@ -90,22 +91,42 @@ impl Plan {
         }))
     }
 
-    /// Lists those of the source's current `objects` that are new and cannot be ported.
-    pub fn new_unported_objects(&self, spec: &JobSpec, objects: &[SchemaObject]) -> Inventory {
-        let known = BTreeSet::from_iter(self.ported.iter().map(|it| it.source.title()));
-        let new = objects.iter().filter(|it| {
-            !it.is_state()
-                && !known.contains(&it.title())
-                && spec.excluding(it).is_none()
-                && unsupported_kind_reason(self, it).is_some()
+    /// Lists what the job omits of the source's current definitions, which `now` has planned afresh.
+    pub fn current_omissions(&self, mut now: Plan) -> Vec<Item> {
+        // The job's own plan has the states of the objects that it knows, and tries the others later.
+        let known = BTreeSet::from_iter(self.ported.iter().map(|object| object.source.title()));
+        let mut objects = std::mem::take(&mut now.ported);
+        objects.retain(|object| {
+            !known.contains(&object.source.title())
+                && unsupported_kind_reason(self, &object.source).is_some()
         });
-        let mut inventory = Inventory::default();
-        inventory.extend(
-            new.map(|it| Item::omitted_definition(&it.kind, &it.name, Reason::NoEquivalent)),
-        );
-        inventory.extend(self.lost_check_options(spec, objects));
-        self.classify_writes(&mut inventory);
-        inventory
+        now.ported = objects;
+        now.strategy.gates_every_harm = self.strategy.gates_every_harm;
+        let mut items = Vec::from_iter(now.inventory().omitted().cloned());
+        let sharing = now.tables.iter().map(|table| &table.target);
+        let sharing = TableIndex::new(sharing.filter(|table| !table.sequence_ddl.is_empty()));
+        for table in self.tables.iter().map(|table| &table.target) {
+            if let Some(counter) = table.counter_column()
+                && let Some(current) = sharing.get(&table.schema, &table.name)
+                && current
+                    .column(&counter.name)
+                    .is_some_and(|column| !column.auto_increment)
+            {
+                let name = format!("{}.{}", table.full_name(), counter.name);
+                let note = format!(
+                    "{name} has a counter of its own, but now shares its sequence: reload its table"
+                );
+                items.push(
+                    Item::omitted_definition(
+                        Omission::SHARED_SEQUENCE,
+                        &name,
+                        Reason::ChangedLater,
+                    )
+                    .with_note(note),
+                );
+            }
+        }
+        items
     }
 
     /// Stores the inventory of an inspection, and the notes and items of planning.

@@ -157,7 +157,13 @@ fn source_objects<'a>(
     objects: &[SchemaObject],
     tables: impl Iterator<Item = (&'a TableSchema, bool)>,
 ) -> Vec<SchemaObject> {
-    let definitions = objects.iter().filter(|object| !object.is_state()).cloned();
+    let sequences = plan.translated_sequences();
+    let is_listed = |object: &&SchemaObject| {
+        let is_created =
+            object.kind == "sequence" && sequences.contains(object.name.trim_matches('"'));
+        !object.is_state() && !is_created
+    };
+    let definitions = objects.iter().filter(is_listed).cloned();
     let clauses =
         tables.filter_map(|(table, existed)| on_update::source_object(plan, table, existed));
     let all = definitions.chain(clauses);

@@ -29,6 +29,8 @@ pub struct ViewComparison {
     pub view: ComparedRelation,
     /// Whether the rows depend on the clock or on random numbers.
     pub is_volatile: bool,
+    /// Whether the rows depend on the time zone of the session.
+    pub reads_session_zone: bool,
     /// The ways in which the view may behave differently on other data.
     pub caveats: Vec<String>,
     /// The positions in the plan of the tables that the view reads, also through other views.
@@ -368,6 +370,7 @@ impl KnownRelations {
                 view: ComparedRelation::new(view.comparisons, at_source, at_target)
                     .with_conversions(plan.source.engine, conversions),
                 is_volatile: view.volatile,
+                reads_session_zone: view.reads_session_zone,
                 caveats: view.caveats,
                 tables,
                 identifiers,

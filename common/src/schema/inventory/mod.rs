@@ -138,6 +138,7 @@ impl Consequence {
             | "MERGE engine of"
             | "per-group counter of"
             | "enum order of"
+            | "member order of"
             | "length of"
             | "shared sequence" => Consequence::Results,
             "index" | "statistics" | "partitioning" | "tablespace" => Consequence::Performance,

@@ -5,6 +5,9 @@ use crate::row::conversion::Zone;
 use crate::spec::cast::{ALL_TYPES, CASE_INSENSITIVE, CastClause};
 use crate::spec::transform_rules::TypeCast;
 
+/// The value of `case_insensitive` with which all text columns compare exactly on another engine.
+pub(crate) const CASE_SENSITIVE: &str = "off";
+
 impl JobSpec {
     /// Returns the time zone of values without one, unless their column or type has its own.
     pub fn time_zone(&self) -> Option<Zone> {
@@ -19,7 +22,13 @@ impl JobSpec {
         });
     }
 
-    /// Returns the target type of case-insensitive columns without another cast.
+    /// Returns whether new columns on another engine ignore case if their source columns do.
+    pub fn keeps_case_insensitivity(&self) -> bool {
+        let stated = self.case_insensitive_type();
+        stated.map_or(!self.has_earlier_defaults, |name| name != CASE_SENSITIVE)
+    }
+
+    /// Returns the value of the setting `case_insensitive`: a type, or [`CASE_SENSITIVE`].
     pub fn case_insensitive_type(&self) -> Option<&str> {
         let cast = self.casts.iter().find(|it| it.is_case_insensitive_class());
         cast?.type_name()

@@ -2,7 +2,7 @@
 //! validation.
 
 pub(crate) mod backup_options;
-mod cast_settings;
+pub(crate) mod cast_settings;
 mod failure_remedies;
 mod notifications;
 mod option_diff;

@@ -143,7 +143,7 @@ sections! {
             "The [time zone](../guides/conversions.md#time-zones) of values that have none, such as \
              `Asia/Tokyo` or `+09:00`; UTC if not set.";
         "case_insensitive": Text("string") = Unset, ["--case-insensitive"],
-            "Target type of the text columns that ignore letter case.";
+            "`off`, or the type of [case-insensitive text](../guides/case-insensitive-text.md).";
         "source_encoding": Text("string") = Unset, ["--source-encoding"],
             "The [real encoding](../guides/conversions.md#source-encoding) of text in a \
              `SQL_ASCII` database or in `latin1` columns.";

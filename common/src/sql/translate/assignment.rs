@@ -61,6 +61,7 @@ impl<'a> Context<'a> {
             caveats,
             exemption,
             is_current_timestamp,
+            reads_session_zone: self.reads_session_zone,
         })
     }
 

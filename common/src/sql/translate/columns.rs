@@ -229,6 +229,9 @@ impl Context<'_> {
                 K::Boolean
             }
             (K::Boolean, K::Integer) => return self.build("({0} <> 0)", &[stored], K::Boolean),
+            (K::Text, K::Text) if self.has_enum_type(&pair.target) => {
+                return self.enum_label(stored, &pair.target);
+            }
             (K::Text, K::Text) if pair.storage == Storage::Padded => K::PaddedText,
             (K::Text, K::Text) if target_storage == Storage::Padded => K::Opaque,
             // A dynamically typed engine compares the notation, which the target does not keep.
@@ -259,6 +262,30 @@ impl Context<'_> {
             _ => K::Opaque,
         };
         Ok(Value::new(&stored.sql, kind))
+    }
+
+    /// Returns whether the values of a target column are no strings, unlike on another engine's source.
+    fn has_enum_type(&self, target: &Column) -> bool {
+        self.target.typing == Typing::Strict
+            && !self.is_same_engine()
+            && matches!(target.canonical, CanonicalType::Enum { .. })
+            && target.native_type != "text"
+    }
+
+    /// Returns the text of an enum's value. A cast is not immutable, as a stored expression must be.
+    fn enum_label(&mut self, stored: &Value, target: &Column) -> Result<Value> {
+        let is_stored = self
+            .purpose
+            .is_some_and(|purpose| purpose != Purpose::Check);
+        let (CanonicalType::Enum { values }, true) = (&target.canonical, is_stored) else {
+            return self.apply(Operation::ToText, &[stored], Kind::Text);
+        };
+        let mut sql = format!("(CASE {}", stored.sql);
+        for label in values {
+            sql += &format!(" WHEN {0} THEN {0}", self.string(label)?.sql);
+        }
+        self.charge(sql.len())?;
+        Ok(Value::new(sql + " END)", Kind::Text))
     }
 
     /// Restores the source's local time. In the other direction, a local time is ambiguous.

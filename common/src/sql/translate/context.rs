@@ -50,6 +50,7 @@ pub(super) struct Context<'a> {
     pub table_aliases: BTreeSet<String>,
     pub reads: BTreeSet<TableRef>,
     pub volatile: bool,
+    pub reads_session_zone: bool,
     pub caveats: BTreeSet<String>,
     /// For each UPPER and LOWER, whether its treatment of non-ASCII letters matters.
     pub case_conversions: Vec<bool>,
@@ -88,6 +89,7 @@ impl<'a> Context<'a> {
             table_aliases: BTreeSet::new(),
             reads: BTreeSet::new(),
             volatile: false,
+            reads_session_zone: false,
             caveats: BTreeSet::new(),
             case_conversions: Vec::new(),
             exemptions: BTreeSet::new(),

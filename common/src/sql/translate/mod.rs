@@ -38,6 +38,10 @@ pub(crate) use self::relations::TimeZones;
 use self::value::Output;
 use crate::schema::{Column, EndpointFacts, Engine, TableRef, TableSchema};
 
+/// The caveat of a translation for a target that cannot compute in the session's time zone.
+pub(crate) const UTC_CAVEAT: &str =
+    "it uses the session's time zone on the source, but UTC on the target";
+
 /// An engine and the version string that its server reports.
 #[derive(Clone, Copy, Debug)]
 pub struct Server<'a> {
@@ -105,6 +109,8 @@ pub struct TranslatedExpression {
     pub exemption: Option<String>,
     /// Whether a default is equivalent to the target's `CURRENT_TIMESTAMP`.
     pub is_current_timestamp: bool,
+    /// Whether the value depends on the time zone of the session.
+    pub reads_session_zone: bool,
 }
 
 /// How the values of a view's column can be compared between source and target.
@@ -128,6 +134,8 @@ pub struct TranslatedView {
     pub reads: BTreeSet<TableRef>,
     /// Whether the rows depend on the clock or on random numbers.
     pub volatile: bool,
+    /// Whether the rows depend on the time zone of the session.
+    pub reads_session_zone: bool,
     /// The ways in which the view can differ on some data, as clauses.
     pub caveats: Vec<String>,
     outputs: Vec<Output>,
@@ -181,6 +189,7 @@ impl<'a> Translator<'a> {
                 .map(|output| output.value.comparison())
                 .collect(),
             volatile: context.volatile,
+            reads_session_zone: context.reads_session_zone,
             caveats: Vec::from_iter(context.all_caveats().into_iter().chain(context.notes)),
             reads: context.reads,
             outputs: body.outputs,

@@ -132,6 +132,7 @@ impl<'a> Context<'a> {
     pub(crate) fn clock_sql(&mut self, clock: &Clock, zone: Zone) -> Result<String> {
         self.require_mutable("the current time")?;
         self.volatile = true;
+        self.reads_session_zone |= zone == Zone::Session;
         if zone == Zone::Session && self.target_is_dynamic() && self.purpose.is_none() {
             self.time_zone_caveat();
         }
@@ -151,10 +152,12 @@ impl<'a> Context<'a> {
     }
 
     fn time_zone_caveat(&mut self) {
-        self.caveat("it uses the session's time zone on the source, but UTC on the target");
+        self.reads_session_zone = true;
+        self.caveat(super::UTC_CAVEAT);
     }
 
     pub(crate) fn require_session_zone(&mut self) -> Result<()> {
+        self.reads_session_zone = true;
         if !self.target.has_zoned_timestamps {
             self.time_zone_caveat();
         }

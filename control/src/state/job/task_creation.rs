@@ -250,6 +250,7 @@ impl Job {
             && !self.spec.migrates_database_settings()
             && !self.spec.mirrors_schema()
             && !common::plan::objects::has_pending_objects(plan)
+            && plan.translated_sequences().is_empty()
             && !{ plan.objects.iter() }.any(|object| object.stage == ObjectStage::AfterData);
         // In snapshot mode the large objects were copied with the rows.
         let large_objects = plan.copies_large_objects(&self.spec) && !plan.snapshot;

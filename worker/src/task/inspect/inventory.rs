@@ -3,19 +3,24 @@
 use std::collections::BTreeSet;
 
 use common::cdc::FollowMode;
+use common::plan::TablePlan;
 use common::plan::naming::is_shadow_in_job;
+use common::plan::objects::{changed_objects, is_other_product};
 use common::plan::preflight_result::Check;
 use common::schema::inventory::reconcile::{Reconciliation, reconcile};
 use common::schema::inventory::{Consequence, Disposition, Inventory, Item, Reason};
 use common::schema::{SchemaObject, TableSchema};
-use common::spec::job::JobSpec;
+use common::spec::job::{DriftMode, JobSpec};
 use common::transform::table_schema::transform_objects;
 use connector_base::{Connector, Inspection, Result};
 
 use super::foreign_keys::omitted_keys;
+use super::schema_drift;
+use crate::preflight::conversions;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::copy::large_objects;
 use crate::task::schema::extension_data;
+use crate::task::verify::schema_check;
 
 pub(crate) const LATE_CHECK: &str = "new-omissions";
 
@@ -128,6 +133,33 @@ fn has_parent_job(spec: &JobSpec) -> bool {
     spec.reload.is_some() || spec.reverse.is_some()
 }
 
+/// Asks of the source's current definitions what planning has asked of the original ones, since CDC
+/// translates new and altered tables too.
+async fn review_definitions(ctx: &TaskContext, seen: &Inspection) -> Result<Vec<Item>> {
+    let (plan, spec) = (ctx.plan()?, &ctx.job.spec);
+    let is_native = !is_other_product(&plan.source, &plan.target)
+        && plan.tables.iter().all(TablePlan::keeps_definition);
+    if is_native || spec.target.is_archive() {
+        return Ok(Vec::new());
+    }
+    // The plan of a job that can apply schema changes has followed them.
+    let can_change = plan.follow == FollowMode::Live || spec.drift == DriftMode::Apply;
+    if !can_change
+        && schema_drift::is_as_planned(ctx, seen)?
+        && changed_objects(plan, spec, &seen.tables, &seen.objects).is_none()
+    {
+        return Ok(Vec::new());
+    }
+    // The comparison of the schemas reports a source that cannot be planned.
+    let Ok((now, _)) = schema_check::replan(ctx, seen.clone()) else {
+        return Ok(Vec::new());
+    };
+    let (source, target) = (ctx.source()?, ctx.target()?);
+    let mut items = Box::pin(conversions::review(&*source, &*target, spec, &now)).await?;
+    items.extend(plan.current_omissions(now));
+    Ok(items)
+}
+
 /// Inspects the source again. For a job that has replicated changes, also returns what it omits of
 /// the source's current contents.
 pub(crate) async fn inspect_again(ctx: &TaskContext) -> Result<(Inspection, Vec<Item>)> {
@@ -149,10 +181,7 @@ pub(crate) async fn inspect_again(ctx: &TaskContext) -> Result<(Inspection, Vec<
         inventory.inherit_exclusions();
         omitted.extend(inventory.omitted().cloned());
     }
-    if plan.strategy.ports_objects {
-        // The plan learns of these only after the prechecks of a cutover.
-        omitted.extend(plan.new_unported_objects(spec, &seen.objects).items);
-    }
+    omitted.extend(Box::pin(review_definitions(ctx, &seen)).await?);
     for name in seen.tables.iter().map(TableSchema::full_name) {
         let is_skipped =
             !planned.contains(&name) && is_shadow_in_job(spec, &name, |it| planned.contains(it));

@@ -5,10 +5,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::counters;
+use super::{counters, named_sequences};
 use common::base::error_code::ErrorClass;
 use common::cdc::FollowMode;
-use common::cutover::schema_changes;
+use common::cutover::{Side, schema_changes};
 use common::plan::objects::is_other_product;
 use common::plan::preflight_result::{Check, CheckScope};
 use common::plan::{Plan, TablePlan};
@@ -88,6 +88,9 @@ async fn create(ctx: &TaskContext, access: AccessMigration<'_>) -> Result<TaskRe
         create_planned_objects(ctx).await?
     };
     Box::pin(counters::restore_previous(ctx)).await?;
+    if spec.loads_live_database() && !plan.translated_sequences().is_empty() {
+        Box::pin(named_sequences::advance(ctx, plan, Side::Target)).await?;
+    }
     Box::pin(extension_data::sync(ctx, &created)).await?;
     if !rules.is_empty() {
         access.apply(rules, ctx.lease_check()).await?;

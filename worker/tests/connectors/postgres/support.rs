@@ -115,6 +115,8 @@ pub fn table(name: &str, columns: Vec<Column>) -> TableSchema {
         native_ddl: None,
         native_key: None,
         non_transactional: false,
+        admits_violations: false,
+        sequence_ddl: Vec::new(),
         checks: Vec::new(),
         comment: String::new(),
         rows_estimate: 0,

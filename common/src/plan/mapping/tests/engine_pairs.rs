@@ -308,7 +308,7 @@ fn unsupported_indexes_are_noted() {
         .collect();
     assert_eq!(names, ["uq", "t_uq_prefix"]);
     let keys = target.indexes[1].key_clause(|part| part.name.clone());
-    assert_eq!(keys.as_deref(), Some("(substr(\"short\", 1, 5))"));
+    assert_eq!(keys.as_deref(), Some("(lower(substr(\"short\", 1, 5)))"));
     assert_eq!(target.indexes[0].columns[0].prefix, None);
     for expected in [
         "by_prefix",
@@ -391,7 +391,8 @@ fn unsigned_rowid_key_is_guarded() {
         column("id", "bigint unsigned", u64s.clone()),
         column("n", "bigint unsigned", u64s),
     ];
-    let source = table("t", columns, &["id"]);
+    let mut source = table("t", columns, &["id"]);
+    source.columns[0].auto_increment = true;
     let mapped = map_with(&[&source], Engine::Mysql, Engine::Sqlite, |_| {}).expect("mappable");
     let (target, verdicts) = &mapped.tables[0];
     assert_eq!(natives(target), ["INTEGER", "DECIMAL(20,0)"]);
@@ -418,13 +419,15 @@ fn only_earlier_jobs_store_numbers_as_text() {
 fn a_lost_enum_order_is_an_omission() {
     use Engine::{Mysql, Postgres, Sqlite};
     for (from, to, labels, is_lost) in [
-        (Mysql, Postgres, ["low", "high"], true),
+        (Mysql, Postgres, ["low", "high"], false),
         (Mysql, Postgres, ["draft", "published"], false),
         (Mysql, Postgres, ["in", "in_use"], false),
-        (Mysql, Postgres, ["Z", "a"], true),
+        (Mysql, Postgres, ["Z", "a"], false),
+        (Mysql, Sqlite, ["low", "high"], true),
         (Mysql, Sqlite, ["Z", "a"], false),
         (Postgres, Sqlite, ["low", "high"], true),
-        (Postgres, Mysql, ["low", "high"], false),
+        (Postgres, Mysql, ["low", "high"], true),
+        (Postgres, Mysql, ["draft", "published"], false),
         (Postgres, Mysql, ["a ", "b"], true),
     ] {
         let values = labels.map(str::to_owned).to_vec();

@@ -144,7 +144,7 @@ fn sqlite_types_become_mysql_types() {
     source.indexes = vec![index("by_text", false, &["t", "n"])];
     let (mapped, notes) = to_mysql(&[&source]);
     assert!(
-        matches!(&notes[..], [one] if one.contains("are case-sensitive")),
+        matches!(&notes[..], [one] if one.contains("stay case-sensitive")),
         "{notes:?}"
     );
     assert_eq!(

@@ -377,6 +377,8 @@ mod tests {
             native_ddl: None,
             native_key: None,
             non_transactional: false,
+            admits_violations: false,
+            sequence_ddl: Vec::new(),
             checks: Vec::new(),
             comment: String::new(),
             rows_estimate: 0,

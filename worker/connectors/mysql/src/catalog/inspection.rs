@@ -204,6 +204,8 @@ fn empty_table(name: &str) -> TableSchema {
         native_ddl: None,
         native_key: None,
         non_transactional: false,
+        admits_violations: false,
+        sequence_ddl: Vec::new(),
         checks: Vec::new(),
         comment: String::new(),
         rows_estimate: 0,

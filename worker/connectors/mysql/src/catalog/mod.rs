@@ -8,6 +8,7 @@ mod database_server;
 pub(crate) mod garbled_definition_repair;
 pub(crate) mod inspection;
 pub(crate) mod inventory;
+pub(crate) mod local_times;
 pub(crate) mod object_visibility;
 pub(crate) mod occupancy;
 pub(crate) mod roles_and_grants;

@@ -6,7 +6,7 @@
 
 use common::base::limits::{BATCH_TABLES_MAX, TRANSFER_DEADLINE_MS};
 use common::plan::{Plan, TablePlan};
-use common::schema::{SchemaObject, TableSchema};
+use common::schema::{ColumnDefault, SchemaObject, TableSchema};
 use connector_base::{DdlDryRunResult, RejectedDefinition, Result, Role};
 
 use super::leased_session::join_statements;
@@ -103,11 +103,19 @@ async fn try_tables(
 
 fn probe_statements(database: &str, table: &TableSchema) -> Vec<String> {
     // The table's database may not exist yet, and its name may be in use.
-    let table = TableSchema {
+    let mut table = TableSchema {
         schema: None,
         name: PROBE_NAME.to_owned(),
         ..table.clone()
     };
+    // Its translated sequences do not exist yet either.
+    for column in table
+        .columns
+        .iter_mut()
+        .filter(|_| !table.sequence_ddl.is_empty())
+    {
+        column.default.take_if(|default| matches!(default, ColumnDefault::Expression(sql) if sql.starts_with("nextval(")));
+    }
     let (name, create) = (
         table_name(database, &table),
         sql_builder::create_table_sql(database, &table),

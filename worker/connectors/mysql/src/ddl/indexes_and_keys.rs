@@ -9,6 +9,7 @@ use connector_base::shared::fault_injection;
 use super::leased_session::{MysqlDdlSession, with_table_context};
 use super::sql_builder;
 use super::table_lookup::{self, FOREIGN_KEY_NAMES, INDEX_NAMES, look_up};
+use crate::catalog::local_times::{IS_UTC_QUERY, indexes_local_times};
 use crate::connection::quote::{quote_ident, table_name};
 use crate::error::{INVALID_FK_REFERENCE, MALFORMED_FOREIGN_KEY};
 
@@ -40,6 +41,32 @@ pub(crate) async fn create_indexes(
         }
     }
     alter_tables(ddl, tables, &statements, Fault::IndexMidway).await
+}
+
+/// Builds the indexes on local times in the zone of the application's sessions. The tables are rebuilt
+/// first, because such an index may have existed while rows were written in UTC.
+pub(crate) async fn index_local_times(
+    ddl: &mut MysqlDdlSession,
+    database: &str,
+    tables: &[&TableSchema],
+) -> Result<()> {
+    let mut tables = tables.to_vec();
+    tables.retain(|table| indexes_local_times(table));
+    if tables.is_empty() || ddl.session.query_value(IS_UTC_QUERY).await?.as_deref() == Some("1") {
+        return Ok(());
+    }
+    ddl.session
+        .run("SET SESSION time_zone = @@global.time_zone")
+        .await?;
+    let rebuild =
+        |table: &&TableSchema| alter_table_sql(database, table, "FORCE, ALGORITHM = COPY");
+    let statements = Vec::from_iter(tables.iter().map(rebuild));
+    let mut built = alter_tables(ddl, &tables, &statements, Fault::IndexMidway).await;
+    if built.is_ok() {
+        built = create_indexes(ddl, database, &tables).await;
+    }
+    let restored = ddl.session.run("SET SESSION time_zone = '+00:00'").await;
+    built.and(restored.map(drop).map_err(Into::into))
 }
 
 /// Adds the tables' missing foreign keys. `foreign_key_checks` is off, because the rows come from

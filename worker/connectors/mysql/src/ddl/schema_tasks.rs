@@ -24,12 +24,13 @@ use super::leased_session::{MysqlDdlSession, with_table_context};
 use super::table_lookup::{RELATION_KIND, STORAGE_ENGINE, look_up};
 use super::{create_objects, indexes_and_keys, sql_builder};
 use crate::catalog::inspection;
+use crate::catalog::local_times::can_rebuild_indexes;
 use crate::catalog::occupancy::table_state;
 use crate::catalog::type_mapping::{self, TypeClass, normalize_type};
 use crate::connection::quote::{database_of, quote_ident, table_name, text_literal};
 use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
 use crate::load::metadata_tables;
-use crate::load::source_checks::preserved_checks;
+use crate::load::source_checks::admits_violations;
 
 const TABLE_EXISTS: u16 = 1050;
 
@@ -57,7 +58,8 @@ pub(crate) async fn run_ddl_task(host: &MysqlHost, work: DdlRequest) -> Result<(
         TaskKind::Create => create_all(&mut ddl, host, &work, objects_db).await?,
         TaskKind::Index { .. } | TaskKind::EarlyIndexes { .. } => {
             register_session(&mut ddl, host, &work).await?;
-            if matches!(work.kind.first_member(), TaskKind::Index { .. }) {
+            let is_last = matches!(work.kind.first_member(), TaskKind::Index { .. });
+            if is_last {
                 Box::pin(restore_engines(&mut ddl, database, &tables, &work.spec)).await?;
             }
             let mut schemas = Vec::from_iter(tables.iter().copied().cloned());
@@ -65,7 +67,14 @@ pub(crate) async fn run_ddl_task(host: &MysqlHost, work: DdlRequest) -> Result<(
                 // `Connector::advance_counters` spares the other writers an ALTER TABLE.
                 table.auto_increment = None;
             }
-            indexes_and_keys::create_indexes(&mut ddl, database, &Vec::from_iter(&schemas)).await?;
+            let schemas = Vec::from_iter(&schemas);
+            if is_last && can_rebuild_indexes(&work.spec) {
+                Box::pin(indexes_and_keys::index_local_times(
+                    &mut ddl, database, &schemas,
+                ))
+                .await?;
+            }
+            indexes_and_keys::create_indexes(&mut ddl, database, &schemas).await?;
         }
         TaskKind::ForeignKeys { .. } if work.spec.reload.is_some() => {
             register_session(&mut ddl, host, &work).await?;
@@ -101,8 +110,7 @@ async fn disable_checks(session: &mut MysqlSession, work: &DdlRequest) -> Result
         work.kind.first_member(),
         TaskKind::Index { .. } | TaskKind::EarlyIndexes { .. } | TaskKind::ForeignKeys { .. }
     );
-    let has_checks = |table: &TablePlan| !preserved_checks(table).is_empty();
-    if alters_loaded_tables && session.info.mariadb && work.tables.iter().any(has_checks) {
+    if alters_loaded_tables && session.info.mariadb && work.tables.iter().any(admits_violations) {
         session
             .run("SET SESSION check_constraint_checks = 0")
             .await?;
@@ -185,6 +193,8 @@ async fn create_all(
     // the permanent database.
     let objects_db = work.spec.reload.as_ref().map_or(objects_db, |_| database);
     create_objects::create_objects(ddl, objects_db, work, ObjectStage::BeforeTables).await?;
+    ddl.run_ddl_together(&sql_builder::sequence_statements(&work.tables))
+        .await?;
     let mode = work.spec.target_mode;
     if mode == TargetMode::Recreate {
         drop_existing(ddl, database, &work.tables).await?;

@@ -1,6 +1,8 @@
 //! Generates `CREATE TABLE` and `ALTER TABLE` statements. The source's native DDL is reused if it
 //! still matches the table's planned columns.
 
+use std::collections::BTreeSet;
+
 use common::plan::{Plan, TablePlan};
 use common::schema::{Column, ColumnDefault, Engine, ForeignKey, Index, ObjectStage, TableSchema};
 
@@ -70,6 +72,7 @@ pub(crate) fn plan_statements(host: &MysqlHost, plan: &Plan) -> Vec<String> {
         }
     }
     sql.extend(staged(ObjectStage::BeforeTables));
+    sql.extend(sequence_statements(&plan.tables));
     sql.extend(
         plan.tables
             .iter()
@@ -98,6 +101,19 @@ pub(crate) fn plan_statements(host: &MysqlHost, plan: &Plan) -> Vec<String> {
     }
     sql.extend(staged(ObjectStage::AfterData));
     sql
+}
+
+/// Returns the statements that create the sequences of translated tables, unless they exist.
+pub(crate) fn sequence_statements<'a>(
+    tables: impl IntoIterator<Item = &'a TablePlan>,
+) -> Vec<String> {
+    let statements = tables
+        .into_iter()
+        .flat_map(|table| &table.target.sequence_ddl);
+    BTreeSet::from_iter(statements)
+        .into_iter()
+        .cloned()
+        .collect()
 }
 
 /// Returns the database in which the plan's non-table objects are created: the one that holds all
@@ -269,6 +285,9 @@ pub(crate) fn column_sql(column: &Column) -> String {
             " GENERATED ALWAYS AS ({}) {kind}",
             generated.expression
         ));
+        if column.is_implicit {
+            sql.push_str(" INVISIBLE");
+        }
     } else {
         sql.push_str(if column.nullable {
             " NULL"

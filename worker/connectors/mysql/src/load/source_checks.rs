@@ -2,8 +2,8 @@
 //! A source holds such rows after `ADD COLUMN … JSON NOT NULL`, which fills in empty strings, and
 //! after writes with `check_constraint_checks = 0`.
 //!
-//! Invariant: checks stay on for converted values, and for a table with a constraint that the source
-//! lacks. The server can disable only all constraints of a statement.
+//! Invariant: checks stay on for values that the job changes, and for a table with a constraint that the
+//! source lacks. The server can disable only all constraints of a statement.
 
 use common::plan::TablePlan;
 use common::schema::{CheckConstraint, Engine};
@@ -14,9 +14,14 @@ use crate::connection::quote::{database_of, text_literal};
 /// The assignment that restores the session's normal setting.
 pub(crate) const CHECKS_ON: &str = "check_constraint_checks = 1";
 
-/// Returns the source's CHECK constraints, including those of JSON columns, if the table's values
-/// reach the target unchanged.
-pub(crate) fn preserved_checks(plan: &TablePlan) -> Vec<CheckConstraint> {
+/// Returns whether the table's rows may violate its constraints.
+pub(crate) fn admits_violations(plan: &TablePlan) -> bool {
+    plan.target.admits_violations || !preserved_checks(plan).is_empty()
+}
+
+/// Returns the source's CHECK constraints, including those of JSON columns, if the table keeps its
+/// definition.
+fn preserved_checks(plan: &TablePlan) -> Vec<CheckConstraint> {
     match &plan.source.native_ddl {
         Some(ddl) if plan.keeps_definition() && ddl.contains("CHECK") => {
             extract_checks(ddl, Engine::Mysql)
@@ -30,14 +35,20 @@ pub(crate) fn preserved_checks(plan: &TablePlan) -> Vec<CheckConstraint> {
 pub(super) fn checks_setting(database: &str, plan: &TablePlan) -> Option<String> {
     let literal = |check: &CheckConstraint| format!("X'{}'", hex::encode(&check.expression));
     let expressions = Vec::from_iter(preserved_checks(plan).iter().map(literal));
-    (!expressions.is_empty()).then(|| {
+    let own_constraint = match expressions.is_empty() {
+        false => format!(
+            "AND CAST(check_clause AS BINARY) NOT IN ({})",
+            expressions.join(", ")
+        ),
+        // The server reformats a translated constraint, so only their number is known.
+        true => format!("HAVING COUNT(*) > {}", plan.target.checks.len()),
+    };
+    admits_violations(plan).then(|| {
         format!(
             "check_constraint_checks = EXISTS (SELECT 1 FROM information_schema.check_constraints \
-             WHERE constraint_schema = {} AND table_name = {} AND CAST(check_clause AS BINARY) NOT \
-             IN ({}))",
+             WHERE constraint_schema = {} AND table_name = {} {own_constraint})",
             text_literal(database_of(database, &plan.target)),
             text_literal(&plan.target.name),
-            expressions.join(", ")
         )
     })
 }

@@ -6,7 +6,6 @@
 //! terminates the sessions of older epochs, so that a stale worker cannot run a late DROP.
 
 pub(crate) mod alter_enum;
-pub(crate) mod citext;
 pub(crate) mod column_sequences;
 pub(crate) mod create_objects;
 pub(crate) mod drop_existing;
@@ -21,14 +20,17 @@ mod moved_rows;
 mod object_editor;
 pub(crate) mod reload_staging_tables;
 pub(crate) mod rename_replaced_types;
+pub(crate) mod required_types;
 mod schema_order;
 pub(crate) mod sequence_advance;
 mod sequences_after_copy;
 pub(crate) mod sql_builder;
 pub(crate) mod sync_access;
 pub(crate) mod target_only;
+pub(crate) mod translated_checks;
 pub(crate) mod truncate;
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use common::base::error_code::{Code, ErrorClass};
@@ -71,7 +73,7 @@ pub(crate) async fn open_session(host: &PgEndpoint, work: &DdlRequest) -> Result
     let search_path = if same_engine {
         ""
     } else {
-        citext::EXTEND_SEARCH_PATH
+        required_types::EXTEND_SEARCH_PATH
     };
     let autovacuum = cancel_autovacuum_sql(&session, work);
     session
@@ -143,6 +145,7 @@ pub(crate) async fn run_ddl_task(
             if work.spec.target_mode != TargetMode::Append {
                 indexes::create_primary_keys(&mut ddl, tables, false).await?;
             }
+            translated_checks::add_checks(&mut ddl, tables).await?;
             match indexes::create_indexes(&mut ddl, tables).await {
                 Err(error) if error.class == ErrorClass::Permanent => {
                     if !create_objects::create_index_dependencies(&mut ddl, &work).await? {
@@ -376,7 +379,12 @@ pub(crate) async fn create_table(
 }
 
 fn create_table_script(plan: &TablePlan, default_schema: &str, mode: TargetMode) -> String {
-    let mut sql = citext::preamble(plan);
+    let mut plan = Cow::Borrowed(plan);
+    if plan.target.admits_violations {
+        plan.to_mut().target.checks.clear();
+    }
+    let plan = &*plan;
+    let mut sql = required_types::preamble(plan);
     sql.push_str(&sql_builder::create_table_sql(plan, default_schema));
     // Append mode needs the primary key before any rows are inserted.
     if mode == TargetMode::Append {

@@ -11,10 +11,10 @@ use common::schema::{
     SchemaObject, TableRef, TableSchema,
 };
 
-use super::citext;
 use super::column_sequences::{
     OwnedSequence, SYNTAX, ownership_statements, planned_sequence, serial_default,
 };
+use super::required_types;
 use crate::catalog::hypertables;
 use crate::catalog::tables::ATTACH_SEPARATOR;
 use crate::connection::quote::{ident, idents, qualified, quote_literal};
@@ -32,11 +32,9 @@ pub(crate) fn plan_statements(plan: &Plan, default_schema: &str) -> Vec<String> 
         .filter(|schema| schema != "public")
         .map(|schema| format!("CREATE SCHEMA IF NOT EXISTS {}", ident(&schema)))
         .collect();
-    if tables.iter().any(citext::is_needed) {
-        statements.push(citext::CREATE.to_owned());
-    }
     let mut seen = BTreeSet::from_iter(statements.clone());
-    for statement in of_stage(ObjectStage::BeforeTables) {
+    let types = tables.iter().flat_map(required_types::statements);
+    for statement in types.chain(of_stage(ObjectStage::BeforeTables)) {
         if seen.insert(statement.clone()) {
             statements.push(statement);
         }

@@ -1,16 +1,46 @@
 //! Checks that the target can provide `citext`, and that applications will find its operators.
 
 use common::base::error_code::Code;
+use common::plan::mapping::case_insensitive;
 use common::plan::preflight_result::Check;
+use common::schema::{CanonicalType, Engine, TableSchema};
 use connector_base::Result;
 
 use super::check_context::PostgresChecker;
 use crate::connection::quote::{ident, quote_literal};
-use crate::ddl::citext;
+use crate::ddl::required_types::CREATE_CITEXT;
 
-pub(super) const NAME: &str = common::plan::mapping::case_insensitive::CHECK_NAME;
+pub(super) const NAME: &str = "case-insensitive";
+const OPT_OUT: &str = "-- or pass --case-insensitive off, which makes these columns case-sensitive";
 
-/// Checks the job's setting `case_insensitive`.
+/// Returns whether the job creates columns of the type.
+pub(super) async fn applies(checker: &mut PostgresChecker<'_>) -> Result<bool> {
+    let (request, spec) = (checker.request, &checker.request.spec);
+    if !request.writes() || !spec.keeps_case_insensitivity() {
+        return Ok(false);
+    }
+    let from = request.other.as_ref().map(|facts| facts.engine);
+    let from = from.filter(|engine| *engine != Engine::Postgres);
+    let ignores_case = |table: &&TableSchema| {
+        table.columns.iter().any(|column| {
+            matches!(column.canonical, CanonicalType::Text { .. })
+                && from.is_some_and(|from| from.dialect().case_folding(table, column).is_some())
+        })
+    };
+    let tables = request.tables.iter().filter(ignores_case);
+    let names = Vec::from_iter(tables.map(|table| quote_literal(&checker.qualified_name(table))));
+    if names.is_empty() || spec.makes_tables() || spec.case_insensitive_type().is_some() {
+        return Ok(!names.is_empty() || spec.case_insensitive_type().is_some());
+    }
+    // Inspection matches an existing table whose name is in another letter case.
+    let is_missing = format!(
+        "SELECT bool_or(coalesce(to_regclass(name), to_regclass(lower(name))) IS NULL)::text FROM \
+         unnest(ARRAY[{}]) name",
+        names.join(", ")
+    );
+    Ok(checker.query_row(&is_missing).await?.is_true(0))
+}
+
 pub(super) async fn check(checker: &mut PostgresChecker<'_>) -> Result<Check> {
     let sql = format!(
         "SELECT quote_ident(n.nspname), has_schema_privilege(n.oid, 'USAGE')::text, (n.nspname = {} OR \
@@ -32,16 +62,16 @@ pub(super) async fn check(checker: &mut PostgresChecker<'_>) -> Result<Check> {
         let check = checker.failed(NAME, Code::Privileges, found);
         return Ok(check
             .means("the case-insensitive columns cannot be created")
-            .fix(format!("GRANT USAGE ON SCHEMA {schema} TO {user};")));
+            .fix(format!("GRANT USAGE ON SCHEMA {schema} TO {user};"))
+            .fix(OPT_OUT));
     } else if !is_on_path {
         let found = format!("citext is in the schema {schema}, which is not in search_path");
         let (database, own) = (ident(&checker.host.database), ident(&checker.host.schema));
+        let effect = "lookups are case-sensitive in a session whose search_path lacks this schema";
+        let fix = format!("ALTER DATABASE {database} SET search_path = {own}, {schema};");
+        let item = case_insensitive::item(format!("{found}, so {effect}: run {fix}"));
         let check = checker.warning(NAME, Code::CheckFound, found);
-        return Ok(check
-            .means("lookups are case-sensitive in a session whose search_path lacks this schema")
-            .fix(format!(
-                "ALTER DATABASE {database} SET search_path = {own}, {schema};"
-            )));
+        return Ok(check.means(effect).fix(fix).with_items([item]));
     }
     if row.is_true(3) {
         let check = checker.warning(NAME, Code::CheckFound, "the database has the locale C");
@@ -54,7 +84,7 @@ pub(super) async fn check(checker: &mut PostgresChecker<'_>) -> Result<Check> {
 
 /// Creates the extension and rolls back. Returns the failed check if the server refuses.
 async fn try_creation(checker: &mut PostgresChecker<'_>) -> Result<Option<Check>> {
-    let create = format!("{} SCHEMA {}", citext::CREATE, ident(&checker.host.schema));
+    let create = format!("{CREATE_CITEXT} SCHEMA {}", ident(&checker.host.schema));
     let schema = checker
         .session
         .scalar("SELECT current_schema()::text")
@@ -76,8 +106,7 @@ async fn try_creation(checker: &mut PostgresChecker<'_>) -> Result<Option<Check>
         Code::Privileges => (
             Code::Privileges,
             format!(
-                "{}; -- run as a superuser in database {}",
-                citext::CREATE,
+                "{CREATE_CITEXT}; -- run as a superuser in database {}",
                 checker.host.database
             ),
         ),
@@ -89,7 +118,8 @@ async fn try_creation(checker: &mut PostgresChecker<'_>) -> Result<Option<Check>
     let check = checker.failed(NAME, code, failure.what);
     Ok(Some(
         check
-            .means("the setting case_insensitive needs the extension citext")
-            .fix(fix),
+            .means("the columns that ignore case on the source need the extension citext")
+            .fix(fix)
+            .fix(OPT_OUT),
     ))
 }

@@ -13,7 +13,7 @@ use connector_base::shared::preflight::{constraint_violations, long_index_keys};
 use super::check_context::open_check_session;
 use crate::connection::quote::{ident, qualified};
 use crate::connection::session::{PgEndpoint, PgSession};
-use crate::ddl::citext;
+use crate::ddl::required_types;
 
 /// Counts the source rows that would violate a constraint on the target. Implements
 /// `Connector::check_rows`.
@@ -25,7 +25,11 @@ pub(crate) async fn check_rows(
     let Ok(mut session) = open_check_session(host, Role::Source).await else {
         return Vec::new();
     };
-    if session.run(citext::EXTEND_SEARCH_PATH).await.is_err() {
+    if session
+        .run(required_types::EXTEND_SEARCH_PATH)
+        .await
+        .is_err()
+    {
         return Vec::new();
     }
     // A temporal (PERIOD) foreign key cannot be checked by equality.

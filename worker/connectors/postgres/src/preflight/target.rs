@@ -35,7 +35,7 @@ pub(crate) async fn run_target_checks(checker: &mut PostgresChecker<'_>) -> Vec<
     }
     let result = schema_objects::check_objects(checker).await;
     checks.push(checker.finish_check("objects", result).await);
-    if checker.request.spec.case_insensitive_type().is_some() && checker.request.writes() {
+    if case_insensitive::applies(checker).await.unwrap_or(true) {
         let result = case_insensitive::check(checker).await;
         checks.push(checker.finish_check(case_insensitive::NAME, result).await);
     }

@@ -109,6 +109,8 @@ async fn read_table(
         native_ddl: ddl,
         native_key: None,
         non_transactional: false,
+        admits_violations: false,
+        sequence_ddl: Vec::new(),
         rows_estimate: 0,
         bytes_estimate: 0,
         name,

@@ -7,6 +7,9 @@ use crate::connection::session::{literal, quote};
 /// Builds a column definition for `CREATE TABLE` or `ADD COLUMN`.
 pub(crate) fn column_clause(column: &Column, rowid_key: bool) -> String {
     let mut clause = format!("{} {}", quote(&column.name), column.native_type);
+    if let Some(collation) = &column.collation {
+        clause.push_str(&format!(" COLLATE {collation}"));
+    }
     if !column.nullable {
         clause.push_str(" NOT NULL");
     }

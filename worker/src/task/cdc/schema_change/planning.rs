@@ -10,6 +10,7 @@ use common::base::id::TableNo;
 use common::cdc::CdcAvailability;
 use common::cdc::net_changes::OwnedRow;
 use common::plan::definition_policy::patched_definition;
+use common::plan::mapping::case_insensitive;
 use common::plan::{self, Plan, TablePlan, naming};
 use common::schema::difference::{
     Backfill, ColumnOrigin, ColumnOrigins, TableChange, TableDifference, origins_by_name,
@@ -76,6 +77,7 @@ impl<'a> Planner<'a> {
         trace: &'a SchemaTrace,
     ) -> Result<Self> {
         let (mut spec, engine) = (ctx.job.spec.clone(), ctx.plan()?.source.engine);
+        case_insensitive::avoid_new_type(&mut spec, ctx.plan()?, plans);
         let numbered = || {
             (0u32..)
                 .map(TableNo)
@@ -298,9 +300,10 @@ impl<'a> Planner<'a> {
             key: KeySample::default(),
         });
         let has_objects = !plan.strategy.ports_objects && plan.source.engine == plan.target.engine;
-        // On another engine, the columns carry the constraints of their domains.
+        // On another engine, tables bring the constraints of their domains, and their sequences.
         let objects = self.trace.objects.iter();
-        let objects = objects.filter(|object| has_objects || object.kind == "domain");
+        let objects =
+            objects.filter(|object| has_objects || ["domain", "sequence"].contains(&&*object.kind));
         let catalog = Catalog {
             source: plan.source.clone(),
             target: plan.target.clone(),

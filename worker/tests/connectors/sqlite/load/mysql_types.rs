@@ -205,6 +205,8 @@ fn source_table() -> (TableSchema, Vec<[&'static [u8]; 2]>) {
         native_ddl: None,
         native_key: None,
         non_transactional: false,
+        admits_violations: false,
+        sequence_ddl: Vec::new(),
         checks: Vec::new(),
         comment: String::new(),
         rows_estimate: 2,

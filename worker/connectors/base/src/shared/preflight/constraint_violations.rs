@@ -13,9 +13,9 @@ const MESSAGES: RowCheckMessages = RowCheckMessages {
     singular_verb: "violates",
     none_found: "found no row that violates a foreign key or CHECK constraint",
     consequence: "rows that violate a foreign key are copied, and the target enforces that key only \
-         for new rows; so are rows that violate a CHECK constraint, from MariaDB to MariaDB or into \
-         SQLite; if the table is converted or transformed, or the target has other constraints, the \
-         job fails: fix the rows first, or exclude the table with -x",
+         for new rows; so are rows that violate a CHECK constraint, unless the target is MySQL, has \
+         constraints of its own, or gets other values because of a rule or cast; then the job \
+         fails: fix the rows first, or exclude the table with -x",
 };
 
 /// Runs the check `broken-rows`, which counts violations of the CHECK constraints of `tables` and

@@ -35,7 +35,7 @@ use crate::ddl::leased_session::{MysqlDdlSession, with_table_context};
 use crate::ddl::table_lookup::{RELATION_KIND, look_up};
 use crate::ddl::{indexes_and_keys, schema_tasks, sql_builder};
 use crate::error::TABLE_DENIED;
-use crate::load::source_checks::preserved_checks;
+use crate::load::source_checks::admits_violations;
 
 /// Server errors for a change that a foreign key or a CHECK constraint prevents. The planned ones are
 /// absent by then, so only the target has the constraint.
@@ -97,9 +97,8 @@ async fn run_statement(
     };
     // MariaDB's JSON constraint comes with the type, possibly before the updates that make rows valid.
     // Rows may also violate any constraint that the source has added without checks.
-    let is_lenient = table.is_synced
-        || statement.contains("json_valid(")
-        || !preserved_checks(&table.after).is_empty();
+    let is_lenient =
+        table.is_synced || statement.contains("json_valid(") || admits_violations(&table.after);
     if is_lenient {
         let mode = if table.is_synced {
             SQL_MODE_LAX
@@ -224,7 +223,9 @@ fn sequence_statements(host: &MysqlHost, alteration: &SchemaAlteration) -> Vec<S
             }
         }
     }
-    let mut statements = Vec::new();
+    let tables = alteration.tables.iter();
+    let changed = tables.filter(|it| it.before.target.sequence_ddl != it.after.target.sequence_ddl);
+    let mut statements = sql_builder::sequence_statements(changed.map(|table| &table.after));
     for sequence in alteration.objects.iter().filter(|it| it.kind == "sequence") {
         let (database, name) = host.locate(&host.database, &sequence.kind, &sequence.name);
         let qualifier = match host.selection {
@@ -368,6 +369,7 @@ pub(crate) async fn create_table(
         ddl.run_ddl(&sql_builder::create_database_sql(schema))
             .await?;
     }
+    ddl.run_ddl_together(&table.sequence_ddl).await?;
     schema_tasks::create_table(ddl, database, plan, TargetMode::Append).await?;
     indexes_and_keys::create_indexes(ddl, database, &[table]).await?;
     indexes_and_keys::create_foreign_keys(ddl, database, &[table], false).await

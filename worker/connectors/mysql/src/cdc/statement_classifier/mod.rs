@@ -345,6 +345,8 @@ pub(super) mod tests {
             native_ddl: None,
             native_key: None,
             non_transactional: false,
+            admits_violations: false,
+            sequence_ddl: Vec::new(),
             checks: Vec::new(),
             comment: String::new(),
             rows_estimate: 0,

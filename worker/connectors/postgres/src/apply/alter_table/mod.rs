@@ -31,7 +31,7 @@ use crate::connection::version::ServerVersion;
 use crate::ddl::foreign_keys::create_foreign_keys;
 use crate::ddl::initial_privileges::Created;
 use crate::ddl::rename_replaced_types::drop_outdated_types;
-use crate::ddl::{self, CreateOutcome, DdlSession, citext, sql_builder};
+use crate::ddl::{self, CreateOutcome, DdlSession, required_types, sql_builder};
 
 /// Returns the statements of an alteration, and runs them unless `is_preview`. The result omits the
 /// statements that drop and restore dependent objects. `plans` lists all tables of the job.
@@ -52,11 +52,11 @@ pub(super) async fn alter_tables(
         ident(&ddl.schema)
     );
     ddl.session.run(&settings).await?;
-    let extension = citext::prepare_alteration(&mut ddl.session, alteration).await?;
+    let types = required_types::prepare_alteration(&mut ddl.session, alteration).await?;
     let names = PendingTables::candidates(alteration);
     let mut existing = existing_table::read_tables(ddl, names).await?;
     let mut required = RequiredObjects::read(&mut ddl.session, alteration).await?;
-    required.statements.extend(extension);
+    required.statements.extend(types);
     for table in existing.values_mut() {
         table.rename_types(&required.renamed_types);
     }
@@ -322,6 +322,7 @@ pub(super) async fn create_table(
         return Err(error);
     }
     let created = std::slice::from_ref(plan);
+    ddl::translated_checks::add_checks(ddl, created).await?;
     ddl::indexes::create_indexes(ddl, created).await?;
     if table.member.is_some() {
         ddl::indexes::attach_indexes(ddl, tables).await?;

@@ -475,6 +475,8 @@ fn build_table(
         native_ddl: Some(native_ddl::native_create_table(parts)),
         native_key: native_ddl::native_primary_key(parts),
         non_transactional: false,
+        admits_violations: false,
+        sequence_ddl: Vec::new(),
         checks: build_checks(parts),
         comment: relation.comment.clone().unwrap_or_default(),
         rows_estimate: 0,

@@ -139,7 +139,7 @@ fn plan_steps(plan: &Plan, existing: &ExistingObjects, default_schema: &str) -> 
         table_step(
             table,
             "table",
-            super::citext::preamble(table)
+            super::required_types::preamble(table)
                 + sql_builder::create_table_sql(table, default_schema).as_str(),
         )
     };

@@ -1,0 +1,58 @@
+//! Asks what only the user knows about the values that a migration converts: their time zone and their
+//! encoding. A reload and reverse replication continue with the answers of their parent job.
+
+use common::assessment::behavior::server_zones::{ServerZones, TIME_ZONE_CHECK};
+use common::plan::Plan;
+use common::plan::preflight_result::{Check, CheckScope};
+use common::schema::inventory::Item;
+use common::spec::job::JobSpec;
+use connector_base::shared::preflight::check_result_builders::check_not_run;
+use connector_base::{Connector, Result};
+
+use super::{assessment_input, text_encoding};
+use crate::task::inspect::planned_catalog::PlannedCatalog;
+
+/// Checks the conversions of a new job.
+pub(super) async fn check(
+    source: &dyn Connector,
+    target: &dyn Connector,
+    spec: &JobSpec,
+    planned: &PlannedCatalog<'_>,
+) -> Vec<Check> {
+    let catalog = planned.catalog();
+    let keeps_types = catalog.source.engine == catalog.target.engine
+        && spec.casts.is_empty()
+        && spec.rules.is_empty()
+        && spec.makes_tables();
+    let Some(plan) = (spec.loads_live_database() && !keeps_types)
+        .then(|| planned.plan())
+        .flatten()
+    else {
+        return Vec::new();
+    };
+    let mut checks = Vec::from_iter(text_encoding::check(source, &plan).await);
+    if ServerZones::are_needed(spec, &plan) {
+        checks.extend(match assessment_input::read_zones(source, target).await {
+            Ok(zones) => zones.check(spec, &plan),
+            Err(error) => Some(check_not_run(TIME_ZONE_CHECK, CheckScope::Both, error)),
+        });
+    }
+    checks
+}
+
+/// Lists the open questions about a running job's current `plan`, whose rows have already arrived.
+pub(crate) async fn review(
+    source: &dyn Connector,
+    target: &dyn Connector,
+    spec: &JobSpec,
+    plan: &Plan,
+) -> Result<Vec<Item>> {
+    let garbled = text_encoding::check(source, plan).await;
+    let mut items = garbled.map(|check| check.items).unwrap_or_default();
+    if ServerZones::are_needed(spec, plan) {
+        let zones = assessment_input::read_zones(source, target).await?;
+        items.extend(zones.changed_definitions(spec, plan));
+        items.extend(zones.assumed_utc(spec, plan));
+    }
+    Ok(items)
+}
