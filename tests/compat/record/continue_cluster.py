@@ -7,8 +7,9 @@ The argument is a key of `STARTS`. The script writes the databases that must now
 import json
 import shutil
 import sys
+import traceback
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, as_completed
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -209,11 +210,14 @@ def start_worker(name: str, log: str) -> Process:
 
 
 def finish_all(names: list[str], finish_one: Callable[[str], None], threads: int) -> None:
-    """Ends the jobs concurrently, and reports all that fail."""
+    """Ends the jobs concurrently. After a failure no further job starts, since each could time out."""
     with ThreadPoolExecutor(threads) as pool:
-        results = [pool.submit(finish_one, name) for name in names]
-    errors = [error for result in results if (error := result.exception())]
-    assert not errors, "\n\n".join(f"{error}\n{error.__cause__!r}" for error in errors)
+        for result in as_completed([pool.submit(finish_one, name) for name in names]):
+            if error := result.exception():
+                pool.shutdown(wait=False, cancel_futures=True)
+                # The calling test may run out of time before the other threads end.
+                traceback.print_exception(error)
+                raise error
 
 
 def job_names() -> list[str]:

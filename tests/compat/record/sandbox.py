@@ -72,7 +72,8 @@ def run(command: Sequence[str], exit_code: int = 0) -> str:
 
 
 def succeeds(command: Sequence[str]) -> bool:
-    return subprocess.run(command, capture_output=True, check=False).returncode == 0
+    ran = subprocess.run(command, capture_output=True, timeout=TIMEOUT_SECONDS, check=False)
+    return ran.returncode == 0
 
 
 def spawn(name: str, command: Sequence[str], env: Mapping[str, str] | None = None) -> Process:
@@ -180,7 +181,8 @@ def servers() -> Iterator[None]:
     yield
     run(as_postgres("pg_ctl", "-D", "postgres/data", "stop"))
     mariadb.terminate()
-    assert postgres.wait() == 0 and mariadb.wait() == 0, "a server did not shut down cleanly"
+    exit_codes = [server.wait(TIMEOUT_SECONDS) for server in (postgres, mariadb)]
+    assert exit_codes == [0, 0], "a server did not shut down cleanly"
 
 
 @dataclass(frozen=True)
