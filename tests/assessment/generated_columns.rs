@@ -67,9 +67,13 @@ async fn rows_that_a_translation_rejects_or_changes_are_reported() {
             (3, 1, '{"a": 1, "a": 2}'), (4, 1, '{"a": "\\u0001a", "b": "\\u0000"}')"#;
     let job = Migration::new((Mariadb, source), (Postgres, "")).await;
     let findings = summarize(&job.assess(&[]).await);
-    assert_eq!(findings, ["t. value-rejected 1"]);
-    // The first row arrives, although the translated constraint fails on it.
-    job.source.exec(&["DELETE FROM t WHERE id = 2"]).await;
+    for expected in ["check-violated 1", "value-rejected 1"] {
+        assert!(
+            findings.iter().any(|it| it.ends_with(expected)),
+            "{findings:?}"
+        );
+    }
+    job.source.exec(&["DELETE FROM t WHERE id < 3"]).await;
     let differing = job.run("clone", &[]).await;
     assert_eq!(differing.code, 10, "{differing}");
     job.source.exec(&["DELETE FROM t WHERE id = 3"]).await;

@@ -1,9 +1,11 @@
 //! The user's expressions on servers whose time zone is not UTC.
 
-use test_support::processes::sterna_command::{TestDir, clone, short_wait};
+use test_support::processes::sterna_command::{Sterna, TestDir, clone, short_wait};
 use test_support::servers::mariadb::MariadbServer;
 use test_support::servers::postgres::PgServer;
 use test_support::test_env::{Database, Kind};
+
+use crate::cutover::fixture::CutoverFixture;
 
 /// The first sale is in February in UTC, and the last two are in the hour that Berlin repeats.
 const SALES: &str = "
@@ -136,4 +138,38 @@ async fn mariadb_expressions_use_the_zone_of_the_server_or_need_acceptance() {
     // The index answers this query, whatever the zone of the session is.
     let search = "SELECT count(*) = 1 FROM indexed_day FORCE INDEX (day) WHERE day = '2026-03-01'";
     assert_eq!(copy.query_bool(search).await, Ok(true));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn neither_cdc_nor_a_repair_corrupts_an_index_on_a_local_date_unasked() {
+    let server = MariadbServer::start(&["--default-time-zone=+09:00"]).await;
+    let (source, target) = (server.create("shop").await, server.create("copy").await);
+    let table = "CREATE TABLE sale (id int PRIMARY KEY, at timestamp NULL)";
+    server.exec("shop", &[table]).await;
+    let urls = (source.as_str(), target.as_str());
+    let job = CutoverFixture::start_with(TestDir::new(), urls, "", &[], &["--drift=apply"]).await;
+    let index = "ALTER TABLE sale ADD day date AS (date(at)) VIRTUAL, ADD KEY (day)";
+    server.exec("shop", &[index]).await;
+    let refused = job.run(&["cutover", "--dry-run"]).await;
+    assert_ne!(refused.code, 0, "{refused}");
+    assert!(
+        refused.to_string().contains("changed-results:sale"),
+        "{refused}"
+    );
+    job.stop("INT").await;
+
+    let (dir, copy) = (TestDir::new(), server.create("once").await);
+    clone(&dir, &source, &copy).ok().await;
+    let sale = "INSERT INTO sale (id, at) VALUES (1, '2026-03-01 02:00')";
+    server.exec("shop", &[sale]).await;
+    let verify = ["verify", &source, &copy, "--plan", "repair.json"];
+    let differing = Sterna::new(dir.path(), &verify).run().await;
+    assert_eq!(differing.code, 10, "{differing}");
+    let refused = Sterna::new(dir.path(), &["repair", "--plan", "repair.json"])
+        .run()
+        .await;
+    assert!(
+        refused.code != 0 && refused.stderr.contains("depend on the time zone"),
+        "{refused}"
+    );
 }

@@ -1,9 +1,10 @@
 //! Definitions that another engine expresses in its own way hold in the copy, during CDC and after a
 //! failback. What a schema change loses is refused at the cutover.
 
-use test_support::processes::sterna_command::Sterna;
+use test_support::processes::sterna_command::{Sterna, short_wait};
 use test_support::test_env::Database;
 use test_support::test_env::Kind::{Mariadb, Postgres, Sqlite};
+use test_support::wait::until;
 
 use super::sql_translation::session::Session;
 use crate::assessment::fixture::{Migration, assert_true, until_true};
@@ -116,13 +117,46 @@ async fn a_partial_unique_key_holds_on_mariadb() {
         "INSERT INTO booking VALUES (4, 7, true, 1)",
     ];
     assert_rejected(&job.target, &duplicates).await;
-    job.target
-        .exec(&["INSERT INTO booking VALUES (4, 7, true, 0)"])
-        .await;
+    let changes = [
+        "ALTER TABLE booking ADD age int",
+        "INSERT INTO booking VALUES (4, 7, true, 0, 30)",
+    ];
+    job.target.exec(&changes).await;
+    until_true(&job.source, "count(*) = 4 FROM booking").await;
+    live.until_ready("reverse").await;
     live.switch("reverse").await;
-    assert_true(&job.source, &["count(*) = 4 FROM booking"]).await;
+    job.source.exec(&["UPDATE booking SET age = age + 1"]).await;
+    until_true(&job.target, "sum(age) = 31 FROM booking").await;
     live.complete().await;
     job.run("verify", &[]).await.expect_ok();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn late_constraints_are_created_or_refused_without_drift_apply() {
+    let source = "CREATE TABLE booking (id int PRIMARY KEY, seat int, cancelled boolean)";
+    let job = Migration::new((Postgres, source), (Mariadb, "")).await;
+    let live = job.follow("", &[]).await;
+    let changes = [
+        "CREATE UNIQUE INDEX one_open ON booking (seat) WHERE NOT cancelled",
+        "ALTER TABLE booking ADD CONSTRAINT seated CHECK (seat > 0)",
+        "INSERT INTO booking VALUES (1, 7, false)",
+    ];
+    job.source.exec(&changes).await;
+    let refused = live.run(&["cutover", "--dry-run"]).await;
+    let item = "omitted-integrity:seated on booking";
+    assert!(
+        refused.code != 0 && refused.to_string().contains(item),
+        "{refused}"
+    );
+    job.source
+        .exec(&["ALTER TABLE booking DROP CONSTRAINT seated"])
+        .await;
+    live.switch("cutover").await;
+    job.target
+        .exec(&["INSERT INTO booking VALUES (2, 7, true)"])
+        .await;
+    assert_rejected(&job.target, &["INSERT INTO booking VALUES (3, 7, false)"]).await;
+    live.complete().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -150,6 +184,15 @@ async fn rows_that_violate_a_check_arrive_on_another_engine() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn empty_strings_of_a_json_column_are_verified_on_sqlite() {
+    let source = "CREATE TABLE account (id int PRIMARY KEY); INSERT INTO account VALUES (1);
+        ALTER TABLE account ADD settings JSON NOT NULL";
+    let job = Migration::new((Mariadb, source), (Sqlite, "")).await;
+    job.env.copy(&job.source, &job.target, &[]).await;
+    assert_true(&job.target, &["settings = '' FROM account"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn what_a_schema_change_loses_is_refused_at_the_cutover() {
     let source = "CREATE TABLE item (id int PRIMARY KEY, name text)";
     let job = Migration::new((Postgres, source), (Mariadb, "")).await;
@@ -171,7 +214,12 @@ async fn what_a_schema_change_loses_is_refused_at_the_cutover() {
         "omitted-integrity:tag_name on tag",
         "changed-results:item.token",
     ];
-    let refused = live.run(&["cutover", "--dry-run"]).await;
+    // The new table may still be loading.
+    let refused = until("the checks of the cutover", short_wait(), || async {
+        let output = live.run(&["cutover", "--dry-run"]).await;
+        (!output.stderr.contains("ST1007")).then_some(output)
+    })
+    .await;
     assert_ne!(refused.code, 0, "{refused}");
     for item in accepted {
         assert!(refused.to_string().contains(item), "{item}: {refused}");

@@ -4,7 +4,7 @@ use test_support::processes::sterna_command::{Sterna, TestDir, short_wait};
 use test_support::test_env::{ACCEPT_CASE, Database, Kind, TestEnv};
 use test_support::wait::until;
 
-use crate::assessment::fixture::{Migration, TRUNCATE, until_true};
+use crate::assessment::fixture::{Migration, TRUNCATE, assert_true};
 use crate::cutover::engine_pairs::DatabasePair;
 use crate::cutover::fixture::CutoverFixture;
 use crate::faults::fixture::server_control::query_strings;
@@ -210,15 +210,33 @@ async fn cdc_brings_no_citext_to_the_schema_of_an_application() {
     let job = Migration::new((Kind::Mariadb, table), (Kind::Postgres, table)).await;
     let options = [TRUNCATE, ["--drift", "apply"]].concat();
     let live = job.follow("", &options).await;
-    let changes = [
-        "ALTER TABLE member ADD nick varchar(9)",
-        "INSERT INTO member VALUES (1, 'Al')",
-    ];
-    job.source.exec(&changes).await;
-    until_true(
-        &job.target,
-        "pg_typeof(nick)::text = 'character varying' FROM member",
-    )
-    .await;
-    live.complete().await;
+    job.source
+        .exec(&["ALTER TABLE member ADD nick varchar(9)"])
+        .await;
+    let has_ddl = |status: &serde_json::Value| status.to_string().contains("ADD COLUMN");
+    let status = live.until("the DDL for the target", has_ddl).await;
+    assert!(!status.to_string().contains("citext"), "{status}");
+    live.stop("INT").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn citext_is_not_created_outside_the_search_path() {
+    let source = "CREATE TABLE t (name varchar(5)); INSERT INTO t VALUES ('Ab')";
+    let job = Migration::new((Kind::Mariadb, source), (Kind::Postgres, "")).await;
+    let separator = if job.target.url.contains('?') {
+        '&'
+    } else {
+        '?'
+    };
+    let target = Database {
+        url: format!("{}{separator}schema=app", job.target.url),
+        ..job.target.clone()
+    };
+    let refused = job.env.clone(&job.source, &target, &[]).run().await;
+    let remedy = r#"SET search_path = "$user", public, app"#;
+    assert!(refused.stderr.contains(remedy), "{refused}");
+    let alter = format!("ALTER DATABASE {} {remedy}", target.name);
+    target.exec(&[alter]).await;
+    job.env.copy(&job.source, &target, &[]).await;
+    assert_true(&target, &["count(*) = 1 FROM app.t WHERE name = 'AB'"]).await;
 }

@@ -164,7 +164,18 @@ fn invert(table: &TablePlan, known: Option<&TablePlan>) -> TablePlan {
         renames_in_expressions: table.rule.iter().any(|rule| rule.renames_in_expressions),
         ..TableRule::default()
     };
-    for column in &table.source.columns {
+    // The catalog does not tell which columns stand for the predicates of the source's indexes.
+    let (mut rows, mut target) = (table.source.clone(), table.source.clone());
+    let selector = |column: &Column| {
+        let planned = known.and_then(|known| known.target.column(&column.name));
+        planned
+            .filter(|planned| planned.is_index_selector())
+            .cloned()
+    };
+    rows.columns.retain(|column| selector(column).is_none());
+    target.columns.clone_from(&rows.columns);
+    (target.columns).extend(table.source.columns.iter().filter_map(selector));
+    for column in &rows.columns {
         // Reverse replication omits the columns that only the source generates.
         let earlier = known.and_then(|it| it.source_column(column));
         let mut original = table
@@ -190,8 +201,8 @@ fn invert(table: &TablePlan, known: Option<&TablePlan>) -> TablePlan {
     let rule = (rule.rename.is_some() || !rule.columns.is_empty()).then_some(rule);
     TablePlan {
         source,
-        shaped: rule.as_ref().map(|_| table.source.clone()),
-        target: table.source.clone(),
+        shaped: rule.as_ref().map(|_| rows),
+        target,
         rule,
         columns: Vec::new(),
         ..table.source_side()

@@ -50,6 +50,13 @@ pub trait Dialect: Sync {
         self.column(table, referring, column)
     }
 
+    /// Returns whether the table may have an expression of an instant that Sterna's sessions evaluate in
+    /// UTC instead of the database's zone.
+    fn computes_in_utc(&self, table: &TableSchema) -> bool {
+        let _ = table;
+        false
+    }
+
     /// Returns the idempotent statement that creates a type which [`Dialect::column`] has invented.
     fn create_type(&self, column: &Column) -> Option<String> {
         let _ = column;

@@ -187,7 +187,7 @@ pub struct Column {
 
 impl Column {
     /// Returns whether the column stands for the predicate of a partial index.
-    pub(crate) fn is_index_selector(&self) -> bool {
+    pub fn is_index_selector(&self) -> bool {
         self.is_implicit && self.generated.is_some()
     }
 

@@ -4,7 +4,6 @@ use serde::{Deserialize, Serialize};
 
 use super::inventory::{Consequence, Item, Reason};
 use super::{CheckConstraint, ForeignKey, Index, IndexColumn, TableSchema};
-use crate::sql::lexer::Syntax;
 
 /// A definition that is not migrated, for the user to port manually.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,14 +33,7 @@ impl Omission {
 
     /// Returns the entry of the inventory.
     pub fn to_item(&self) -> Item {
-        let mut tokens = Syntax::STANDARD.tokens(&self.definition);
-        let is_constraint = self.kind == "index"
-            && tokens.any(|token| token.is_keyword("UNIQUE") || token.is_keyword("EXCLUDE"));
-        let consequence = if is_constraint || self.definition.starts_with("UNIQUE ") {
-            Consequence::Integrity
-        } else {
-            Consequence::of_kind(&self.kind)
-        };
+        let consequence = Consequence::of_definition(&self.kind, &self.definition);
         Item::omitted(&self.kind, &self.name, Reason::NoEquivalent, consequence)
             .with_note(&self.reason)
     }

@@ -4,10 +4,11 @@
 use common::assessment::behavior::server_zones::{ServerZones, TIME_ZONE_CHECK};
 use common::plan::Plan;
 use common::plan::preflight_result::{Check, CheckScope};
+use common::schema::TableSchema;
 use common::schema::inventory::Item;
 use common::spec::job::JobSpec;
 use connector_base::shared::preflight::check_result_builders::check_not_run;
-use connector_base::{Connector, Result};
+use connector_base::{Connector, Result, Role};
 
 use super::{assessment_input, text_encoding};
 use crate::task::inspect::planned_catalog::PlannedCatalog;
@@ -55,4 +56,29 @@ pub(crate) async fn review(
         items.extend(zones.assumed_utc(spec, plan));
     }
     Ok(items)
+}
+
+/// Repeats the target's check of the time zone for the source's current `tables`, if one of them may
+/// compute with an instant in Sterna's zone.
+pub(crate) async fn review_local_times(
+    target: &dyn Connector,
+    spec: &JobSpec,
+    plan: &Plan,
+    tables: &[TableSchema],
+) -> Vec<Item> {
+    let engine = plan.target.engine;
+    let may_compute = |table: &&TableSchema| {
+        plan.source.engine == engine
+            && engine.dialect().computes_in_utc(table)
+            && spec.chooses(&table.full_name())
+    };
+    let tables = Vec::from_iter(tables.iter().filter(may_compute).cloned());
+    if tables.is_empty() || spec.target.is_archive() {
+        return Vec::new();
+    }
+    let request =
+        super::build_check_request(spec, Role::Target, &tables, Some(plan.source.clone()));
+    let mut checks = target.check(request).await.into_iter();
+    let zones = checks.find(|check| check.name == TIME_ZONE_CHECK);
+    zones.map(|check| check.items).unwrap_or_default()
 }

@@ -441,6 +441,14 @@ impl Dialect for MysqlDialect {
         kind(one) == kind(two)
     }
 
+    fn computes_in_utc(&self, table: &TableSchema) -> bool {
+        let columns = || table.columns.iter();
+        columns().any(|column| matches!(column.canonical, CanonicalType::Timestamp { .. }))
+            && (!table.checks.is_empty()
+                || columns().any(|column| column.generated.is_some())
+                || table.indexes.iter().any(|index| index.columns.is_empty()))
+    }
+
     /// Write detection covers only InnoDB tables.
     fn marks(&self, table: &TableSchema) -> bool {
         !table.non_transactional

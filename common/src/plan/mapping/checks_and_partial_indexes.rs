@@ -31,12 +31,7 @@ pub(crate) fn map_check_constraints(
     // Native DDL already includes the constraints.
     let is_rebuilt = |(_, table): &(&&TableSchema, &mut TableSchema)| table.native_ddl.is_none();
     for (source, table) in sources.iter().zip(tables).filter(is_rebuilt) {
-        // A table whose original definition is altered keeps even the constraints that cannot be parsed.
-        let mut columns = source.columns.iter().zip(&table.columns);
-        if context.from == context.to
-            && context.to.facts().keys.in_definition
-            && columns.all(|(old, new)| old.native_type == new.native_type)
-        {
+        if is_altered_in_place(source, table, context) {
             continue;
         }
         let (mut checks, mut is_exact) = (Vec::new(), true);
@@ -89,6 +84,19 @@ pub(crate) fn map_check_constraints(
             !checks.is_empty() && is_exact && keeps_violations(source, context, spec);
         table.checks = checks;
     }
+}
+
+/// Returns whether the table is created by altering its original definition, which keeps even the
+/// constraints that cannot be parsed.
+fn is_altered_in_place(
+    source: &TableSchema,
+    table: &TableSchema,
+    context: &MappingContext<'_>,
+) -> bool {
+    let mut columns = source.columns.iter().zip(&table.columns);
+    context.from == context.to
+        && context.to.facts().keys.in_definition
+        && columns.all(|(old, new)| old.native_type == new.native_type)
 }
 
 /// Returns whether a row that violates an exactly translated constraint must have violated the source's

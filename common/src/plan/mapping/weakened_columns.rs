@@ -1,7 +1,7 @@
 //! Finds the columns of newly created tables that would behave differently than on another engine's
 //! source, although every copied value arrives. Each is an omission that the user must accept.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use super::casts::{TableOrigin, find_cast};
 use crate::engine::mapping::label_order::is_alphabetical;
@@ -105,20 +105,18 @@ fn report_label_order(
     }
 }
 
-/// Reports each sequence that several counters replace. `taken` names the `targets` that exist.
+/// Reports each sequence that several counters replace.
 pub(super) fn report_shared_sequences(
     sources: &[&TableSchema],
     targets: &[TableSchema],
-    taken: &BTreeSet<String>,
     context: &MappingContext<'_>,
     mapping: &mut MappingDiagnostics,
 ) {
     if context.from == context.to {
         return;
     }
-    let tables = sources.iter().zip(targets);
     let mut counters: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-    for (source, target) in tables.filter(|(_, to)| !taken.contains(&to.full_name())) {
+    for (source, target) in sources.iter().zip(targets) {
         let pairs = source.columns.iter().zip(&target.columns);
         for (column, _) in pairs.filter(|(_, to)| to.auto_increment && to.default.is_none()) {
             if let Some(sequence) = column.default_sequence(context.from) {

@@ -129,6 +129,35 @@ impl Plan {
         items
     }
 
+    /// Lists the CHECK constraints that the source has gained, in a job that does not apply schema changes.
+    /// Between engines, no comparison with the target finds them.
+    pub fn later_checks(&self, now: &Plan) -> Vec<Item> {
+        let planned = TableIndex::new(self.tables.iter().map(|table| &table.source));
+        let mut items = Vec::new();
+        for table in now.tables.iter().map(|table| &table.source) {
+            let Some(before) = planned.get(&table.schema, &table.name) else {
+                continue;
+            };
+            let is_known = |sql: &String| before.checks.iter().any(|old| old.expression == *sql);
+            for check in table
+                .checks
+                .iter()
+                .filter(|check| !is_known(&check.expression))
+            {
+                let note = format!(
+                    "{}: CHECK ({}) was added during CDC: add it to the target, and accept this item",
+                    table.full_name(),
+                    check.expression
+                );
+                let Omission { kind, name, .. } = Omission::check(table, check, String::new());
+                items.push(
+                    Item::omitted_definition(&kind, &name, Reason::ChangedLater).with_note(note),
+                );
+            }
+        }
+        items
+    }
+
     /// Stores the inventory of an inspection, and the notes and items of planning.
     pub(in crate::plan) fn record_inventory(&mut self, mut inventory: Inventory, notes: Notes) {
         inventory.inherit_exclusions();

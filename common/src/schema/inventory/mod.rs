@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::notes::Notes;
 use super::SchemaObject;
+use crate::sql::lexer::Syntax;
 
 /// The kind of an item that stands for the objects that an account cannot list.
 pub const HIDDEN_KIND: &str = "hidden objects";
@@ -123,6 +124,18 @@ impl Reason {
 }
 
 impl Consequence {
+    /// Like [`Consequence::of_kind`], but recognizes an index that is a constraint by its SQL.
+    pub fn of_definition(kind: &str, definition: &str) -> Consequence {
+        let mut tokens = Syntax::STANDARD.tokens(definition);
+        let is_constraint = kind == "index"
+            && tokens.any(|token| token.is_keyword("UNIQUE") || token.is_keyword("EXCLUDE"));
+        if is_constraint || definition.starts_with("UNIQUE ") {
+            Consequence::Integrity
+        } else {
+            Consequence::of_kind(kind)
+        }
+    }
+
     /// Returns the usual consequence of omitting a definition of `kind`.
     pub fn of_kind(kind: &str) -> Consequence {
         match kind {

@@ -6,7 +6,7 @@ use common::cutover::{CutoverOperation, Side};
 use common::plan::Plan;
 use common::plan::loss_acceptance::{Accepted, LossAcceptance};
 use common::protocol::task::{TaskKind, TaskResult};
-use common::schema::inventory::{Inventory, Item, Reason};
+use common::schema::inventory::{Consequence, Inventory, Item, Reason};
 use common::spec::job::JobSpec;
 use common::verify::schema_drift_and_failures::drift_note;
 
@@ -24,7 +24,10 @@ impl Job {
             } else {
                 format!("{} on {}", change.name, change.object)
             };
-            Item::omitted_definition(&change.kind.replace('_', " "), &name, Reason::ChangedLater)
+            let kind = change.kind.replace('_', " ");
+            let definition = change.expected.as_deref().unwrap_or_default();
+            let consequence = Consequence::of_definition(&kind, definition);
+            Item::omitted(&kind, &name, Reason::ChangedLater, consequence)
                 .with_note(drift_note(change))
         }));
         inventory

@@ -17,6 +17,7 @@ pub(crate) const TOO_MANY_CONNECTIONS: &str = "53300";
 /// Also reported by PREPARE TRANSACTION when `max_prepared_transactions` is reached.
 pub(crate) const OUT_OF_MEMORY: &str = "53200";
 pub(crate) const UNIQUE_VIOLATION: &str = "23505";
+pub(crate) const CHECK_VIOLATION: &str = "23514";
 const EXCLUSION_VIOLATION: &str = "23P01";
 pub(crate) const FOREIGN_KEY_VIOLATION: &str = "23503";
 pub(crate) const INSUFFICIENT_PRIVILEGE: &str = "42501";
@@ -32,6 +33,9 @@ pub(crate) const NOT_IN_PREREQUISITE_STATE: &str = "55000";
 /// Maximum number of characters kept from each field of a server error, which can quote arbitrarily
 /// long values.
 const MESSAGE_CHARS_MAX: usize = 400;
+
+const VIOLATING_ROW_REMEDY: &str = "correct the row on the source; or drop the constraint on the \
+    target, resume the job, and add the constraint again as NOT VALID";
 
 /// The cause of an aborted COPY FROM STDIN.
 pub(crate) enum CopyInError {
@@ -216,6 +220,9 @@ impl ServerErrorFields<'_> {
                 self.search_path_remedy()
                     .map(|step| Remedy::new(StepKind::SetSearchPath, step)),
             );
+            if self.sqlstate == CHECK_VIOLATION && !self.message.contains("partition") {
+                failure.fixes.push(VIOLATING_ROW_REMEDY.to_owned());
+            }
         }
         failure
             .fixes

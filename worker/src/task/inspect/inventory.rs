@@ -156,6 +156,9 @@ async fn review_definitions(ctx: &TaskContext, seen: &Inspection) -> Result<Vec<
     };
     let (source, target) = (ctx.source()?, ctx.target()?);
     let mut items = Box::pin(conversions::review(&*source, &*target, spec, &now)).await?;
+    if spec.drift != DriftMode::Apply && plan.source.engine != plan.target.engine {
+        items.extend(plan.later_checks(&now));
+    }
     items.extend(plan.current_omissions(now));
     Ok(items)
 }
@@ -182,6 +185,18 @@ pub(crate) async fn inspect_again(ctx: &TaskContext) -> Result<(Inspection, Vec<
         omitted.extend(inventory.omitted().cloned());
     }
     omitted.extend(Box::pin(review_definitions(ctx, &seen)).await?);
+    if plan.follow == FollowMode::Live {
+        let target = ctx.target()?;
+        omitted.extend(
+            Box::pin(conversions::review_local_times(
+                &*target,
+                spec,
+                plan,
+                &seen.tables,
+            ))
+            .await,
+        );
+    }
     for name in seen.tables.iter().map(TableSchema::full_name) {
         let is_skipped =
             !planned.contains(&name) && is_shadow_in_job(spec, &name, |it| planned.contains(it));

@@ -313,7 +313,6 @@ fn unsupported_indexes_are_noted() {
     for expected in [
         "by_prefix",
         "words",
-        "bytewise",
         "unique key on short",
         "NOT ENFORCED CHECK constraints",
     ] {

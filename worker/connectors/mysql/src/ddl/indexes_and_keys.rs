@@ -29,6 +29,16 @@ pub(crate) async fn create_indexes(
             .clone()
             .filter_map(|index| Some(&index.columns.first()?.name));
         let mut kept = keep_index_clauses(table, &existing, &Vec::from_iter(leading));
+        // The table lacks the selector of a partial index that the source has gained since planning.
+        let last_keys =
+            (missing.clone()).filter_map(|index| table.column(&index.columns.last()?.name));
+        for selector in last_keys.filter(|column| column.is_index_selector()) {
+            let clause = format!(
+                "ADD COLUMN IF NOT EXISTS {}",
+                sql_builder::column_sql(selector)
+            );
+            statements.push(alter_table_sql(database, table, &clause));
+        }
         let items = missing.map(sql_builder::index_sql).collect();
         let mut counted = TableSchema::clone(table);
         // Inserted rows may already have advanced the counter far enough.

@@ -5,6 +5,7 @@ use common::base::error_code::Code;
 use common::plan::preflight_result::Check;
 use common::schema::inventory::{Consequence, Item, Reason};
 use common::schema::{Engine, TableSchema};
+use common::spec::job::{FollowMode, JobPurpose};
 use connector_base::shared::preflight::check_result_builders::format_name_list;
 use connector_base::{Result, Role};
 
@@ -26,9 +27,15 @@ pub(super) async fn check_time_zone(ctx: &mut MysqlCheckContext<'_>) -> Result<C
             let has_wrong_index = indexes_local_times(table) && !can_rebuild_indexes(&request.spec);
             other == Some(Engine::Mysql) && (has_wrong_index || stores_local_times(table))
         }
+        // Reverse replication writes to the source.
+        Role::Source if other == Some(Engine::Mysql) => {
+            request.spec.follow == FollowMode::Live
+                && request.spec.loads_live_database()
+                && (indexes_local_times(table) || stores_local_times(table))
+        }
         // Another engine receives the values of virtual columns.
         Role::Source => {
-            other.is_some_and(|engine| engine != Engine::Mysql)
+            other.is_some()
                 && table
                     .columns
                     .iter()
@@ -45,11 +52,16 @@ pub(super) async fn check_time_zone(ctx: &mut MysqlCheckContext<'_>) -> Result<C
     if names.is_empty() || column_text(&ctx.query_row(IS_UTC_QUERY).await?, 0) == "1" {
         return Ok(ctx.passed("time-zone", found));
     }
-    let fix = match request.role {
-        Role::Target => {
-            "run ALTER TABLE ... FORCE, ALGORITHM = COPY on the target before applications use it"
+    let is_repair = matches!(request.spec.purpose, JobPurpose::Repair(_)) && request.writes();
+    if is_repair && request.role == Role::Target {
+        return Ok(refuse_repair(ctx, &names));
+    }
+    let fix = match other {
+        Some(Engine::Mysql) => {
+            "run ALTER TABLE ... FORCE, ALGORITHM = COPY on the target before applications use it, \
+             and on the source after a failback"
         }
-        Role::Source => "compute the virtual columns again on the target",
+        _ => "compute the virtual columns again on the target",
     };
     let items = names.iter().map(|name| {
         let note = format!(
@@ -69,4 +81,15 @@ pub(super) async fn check_time_zone(ctx: &mut MysqlCheckContext<'_>) -> Result<C
         .means("computed values differ, searches miss rows, and constraints may reject valid rows")
         .fix(format!("-- after the job, {fix}"))
         .with_items(items))
+}
+
+/// A repair accepts no omissions, and rebuilds no table.
+fn refuse_repair(ctx: &MysqlCheckContext<'_>, tables: &[String]) -> Check {
+    let found = format!(
+        "expressions of {} depend on the time zone, and Sterna's sessions use UTC",
+        format_name_list(tables)
+    );
+    ctx.failed("time-zone", Code::CheckFound, found)
+        .means("repaired rows would get wrong index entries or computed values")
+        .fix("-- copy these tables again with `sterna clone -t`, and exclude them from the repair plan")
 }

@@ -8,9 +8,10 @@ use connector_base::shared::pending_changes::matching_checks;
 
 use super::{DdlSession, query_each_relation, sql_builder};
 use crate::connection::quote::ident;
+use crate::error::CHECK_VIOLATION;
 
 /// The SQLSTATE of a violated constraint, and the class of an expression that fails on a row.
-const ROW_ERRORS: [&str; 2] = ["23514", "22"];
+const ROW_ERRORS: [&str; 2] = [CHECK_VIOLATION, "22"];
 
 /// Adds the constraints that the tables were created without, unless an earlier attempt has.
 pub(crate) async fn add_checks(ddl: &mut DdlSession, tables: &[TablePlan]) -> Result<()> {

@@ -42,17 +42,20 @@ pub(super) async fn applies(checker: &mut PostgresChecker<'_>) -> Result<bool> {
 }
 
 pub(super) async fn check(checker: &mut PostgresChecker<'_>) -> Result<Check> {
+    // A missing extension is created in the job's schema.
     let sql = format!(
-        "SELECT quote_ident(n.nspname), has_schema_privilege(n.oid, 'USAGE')::text, (n.nspname = {} OR \
-         n.nspname = ANY (SELECT btrim(unnest(string_to_array(reset_val, ',')), ' \"') FROM pg_settings \
-         WHERE name = 'search_path'))::text, (datctype IN ('C', 'POSIX') AND coalesce(to_jsonb(d) ->> \
-         'datlocprovider', 'c') = 'c')::text FROM pg_database d LEFT JOIN pg_extension x ON extname = \
-         'citext' LEFT JOIN pg_namespace n ON n.oid = x.extnamespace WHERE datname = current_database()",
+        "SELECT quote_ident(home), has_schema_privilege(n.oid, 'USAGE')::text, (home IN (SELECT \
+         replace(btrim(part, ' \"'), '$user', current_user) FROM unnest(string_to_array(reset_val, ',')) \
+         part))::text, (datctype IN ('C', 'POSIX') AND coalesce(to_jsonb(d) ->> 'datlocprovider', 'c') = \
+         'c')::text, reset_val, (n.oid IS NULL)::text FROM pg_settings s, pg_database d LEFT JOIN \
+         pg_extension x ON extname = 'citext' LEFT JOIN pg_namespace n ON n.oid = x.extnamespace, \
+         coalesce(n.nspname::text, {}) home WHERE datname = current_database() AND s.name = 'search_path'",
         quote_literal(&checker.host.schema)
     );
     let row = checker.query_row(&sql).await?;
     let (schema, is_usable, is_on_path) = (row.text(0), row.is_true(1), row.is_true(2));
-    if schema.is_empty() {
+    let (search_path, is_missing) = (row.text(4), row.is_true(5));
+    if is_missing {
         if let Some(refused) = try_creation(checker).await? {
             return Ok(refused);
         }
@@ -64,11 +67,12 @@ pub(super) async fn check(checker: &mut PostgresChecker<'_>) -> Result<Check> {
             .means("the case-insensitive columns cannot be created")
             .fix(format!("GRANT USAGE ON SCHEMA {schema} TO {user};"))
             .fix(OPT_OUT));
-    } else if !is_on_path {
-        let found = format!("citext is in the schema {schema}, which is not in search_path");
-        let (database, own) = (ident(&checker.host.database), ident(&checker.host.schema));
+    }
+    if !is_on_path {
+        let found = format!("the schema of citext, {schema}, is not in search_path");
+        let database = ident(&checker.host.database);
         let effect = "lookups are case-sensitive in a session whose search_path lacks this schema";
-        let fix = format!("ALTER DATABASE {database} SET search_path = {own}, {schema};");
+        let fix = format!("ALTER DATABASE {database} SET search_path = {search_path}, {schema};");
         let item = case_insensitive::item(format!("{found}, so {effect}: run {fix}"));
         let check = checker.warning(NAME, Code::CheckFound, found);
         return Ok(check.means(effect).fix(fix).with_items([item]));

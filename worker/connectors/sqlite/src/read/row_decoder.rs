@@ -49,6 +49,8 @@ struct ReadColumn {
     replace_invalid_utf8: bool,
     /// Whether values of every storage class are read as text or binary data.
     reads_any_class: bool,
+    /// Whether text is read even if it is not JSON. A target holds what its source's JSON column did.
+    reads_invalid_json: bool,
 }
 
 /// Returns the alias of a table column in a subquery. The original name is unsafe: SQLite renames
@@ -349,6 +351,7 @@ impl ReadColumn {
                     canonical,
                     CanonicalType::Text { .. } | CanonicalType::Bytes { .. }
                 ),
+            reads_invalid_json: losses.is_none() && *canonical == CanonicalType::Json,
             canonical: canonical.clone(),
             cast_index: None,
         }
@@ -366,6 +369,10 @@ impl ReadColumn {
         let stored = match stored {
             SqliteValueRef::Null => {
                 batch.push_null();
+                return Ok(());
+            }
+            SqliteValueRef::Text(text) if self.reads_invalid_json => {
+                batch.push(text);
                 return Ok(());
             }
             stored if self.reads_any_class => {

@@ -373,6 +373,11 @@ impl Resolver<'_> {
         (source.indexes, source.foreign_keys) = (now.source.indexes, now.source.foreign_keys);
         if !joins_other_tenants(&self.ctx.job.spec) {
             (target.indexes, target.foreign_keys) = (now.target.indexes, now.target.foreign_keys);
+            let mut added = now.target.columns;
+            added.retain(|column| {
+                column.is_index_selector() && target.column(&column.name).is_none()
+            });
+            target.columns.extend(added);
         }
     }
 

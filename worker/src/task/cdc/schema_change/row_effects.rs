@@ -92,6 +92,14 @@ impl ChangedTable<'_> {
                 TableChange::ChangeType(name) if !is_native && self.stays_integer(name) => {
                     ChangeAction::Alter
                 }
+                TableChange::AddColumn { name, .. }
+                    if after
+                        .target
+                        .column(name)
+                        .is_some_and(Column::is_index_selector) =>
+                {
+                    ChangeAction::Alter
+                }
                 other if is_native && after.rule.is_none() => self.traced.action_for(other),
                 other => other.action(),
             })
