@@ -265,6 +265,8 @@ async fn documented_cluster_commands_work() {
     );
     let target_url = target.url.replace("postgres@", "job_target@");
     page.replace("postgres://app@db2:5432/shop", &target_url);
+    page.replace("DATABASE shop", &format!("DATABASE {}", target.name));
+    target.exec(&page.blocks("sql")).await;
     run_security_commands(&hosts, &["tls init", "tls issue"], "").await;
     let policy = page.blocks("text").concat();
     std::fs::write(dir.file("pki/workers/worker.policy"), policy).expect("writable");
