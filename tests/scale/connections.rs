@@ -237,7 +237,11 @@ async fn late_workers_use_the_connections_of_a_large_server() {
     let urls = ["shop", "copy"].map(|name| postgres_url(&server, name));
     let (mut cluster, hold) = start_held_job(urls, 2, "worker-after-begin").await;
     wait_for_bottleneck(&cluster, "all slots are busy").await;
-    assert!(workers_desired(&cluster).await > 1.0);
+    // The demand grows with the running partitions, which may not have been leased yet.
+    until("a demand for more workers", short_wait(), || async {
+        (workers_desired(&cluster).await > 1.0).then_some(())
+    })
+    .await;
     cluster.slots = 38;
     cluster.start_worker(
         "late",
