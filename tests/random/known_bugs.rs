@@ -47,12 +47,6 @@ pub const KNOWN_BEHAVIOR_BUGS: &[KnownBug] = &[
         symptoms: "ST3003 dead end",
     },
     KnownBug {
-        summary: "PostgreSQL compares an enum with a string by position, and MySQL by alphabet",
-        trigger: "mysql-enum to-postgres range|variant-lookup|variant-insert",
-        example: "mariadb postgres mysql-enum/plain",
-        symptoms: "range",
-    },
-    KnownBug {
         summary: "MariaDB stores the current time for NULL in a TIMESTAMP NOT NULL column",
         trigger: "timestamp not-null|primary-key from-mariadb !to-mariadb unique-key|constraint",
         example: "mariadb postgres timestamp/not-null",

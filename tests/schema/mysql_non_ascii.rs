@@ -115,7 +115,8 @@ async fn existing_and_added_enum_values_are_replicated() {
             "INSERT INTO grown VALUES (1, '👎')",
         ];
         source.exec(&changes).await;
-        let ended = lab.follow(&source, &target, &apply).args(&["--complete"]);
+        let complete = ["--complete", "--accept=changed-results:grown.v"];
+        let ended = lab.follow(&source, &target, &apply).args(&complete);
         ended.ok().await;
         assert_query_true(
             &target,

@@ -118,12 +118,17 @@ async fn a_counter_continues_a_sequence_that_its_column_does_not_own() {
         .await;
     for kind in [Kind::Mariadb, Kind::Sqlite] {
         let target = lab.database(kind, "target").await;
-        if kind == Kind::Sqlite {
-            let accept = "changed-results:job_ids";
-            let refused = lab.clone(&source, &target, &[]).run().await;
-            assert!(refused.stderr.contains(accept), "{refused}");
-        }
-        lab.copy(&source, &target, &["-t", "job"]).await;
+        let accept = "changed-results:job_ids";
+        // MariaDB keeps a sequence that the job's tables share.
+        let part: &[&str] = if kind == Kind::Sqlite {
+            &[]
+        } else {
+            &["-t", "job"]
+        };
+        let refused = lab.clone(&source, &target, part).run().await;
+        assert!(refused.stderr.contains(accept), "{refused}");
+        lab.copy(&source, &target, &["-t", "job", "--accept", accept])
+            .await;
         target.exec(&["INSERT INTO job (n) VALUES (0)"]).await;
         let is_new = "SELECT id = 51 FROM job WHERE n = 0";
         assert_eq!(target.query_bool(is_new).await, Ok(true), "{kind:?}");

@@ -409,15 +409,14 @@ async fn an_enum_keeps_its_order_or_needs_acceptance() {
     let source = lab.database(Kind::Mariadb, "src").await;
     let accept = "changed-results:ticket.priority";
     let file = lab.database(Kind::Sqlite, "tgt").await;
-    // MariaDB keeps the order only for sorting, and SQLite not at all.
-    for (from, to) in [(&first, &source), (&source, &file)] {
+    let target = lab.database(Kind::Postgres, "tgt").await;
+    // The servers keep the order only for sorting, and SQLite not at all.
+    for (from, to) in [(&first, &source), (&source, &file), (&source, &target)] {
         let refused = lab.clone(from, to, &[]).run().await;
         assert!(refused.stderr.contains(accept), "{refused}");
         lab.copy(from, to, &["--accept", accept]).await;
     }
     assert_all_true(&source, &[is_ordered]).await;
-    let target = lab.database(Kind::Postgres, "tgt").await;
-    lab.copy(&source, &target, &[]).await;
     assert_all_true(&target, &[is_ordered]).await;
     let existing = lab.database(Kind::Postgres, "existing").await;
     existing.exec(&schema).await;

@@ -7,7 +7,7 @@ use test_support::test_env::Kind::{Mariadb, Postgres, Sqlite};
 use test_support::wait::until;
 
 use super::sql_translation::session::Session;
-use crate::assessment::fixture::{Migration, assert_true, until_true};
+use crate::assessment::fixture::{Migration, TRUNCATE, assert_true, until_true};
 
 const APPLY: [&str; 2] = ["--drift", "apply"];
 
@@ -28,7 +28,8 @@ async fn an_enum_type_follows_its_labels() {
         INSERT INTO ticket (id, priority) VALUES (1, 'high'), (2, 'low'), (3, 'it''s $$');
         INSERT INTO task VALUES (1, 'high', 'a'), (2, 'low', 'b')";
     let job = Migration::new((Mariadb, source), (Postgres, "")).await;
-    let live = job.follow("", &APPLY).await;
+    let accepted = ["--accept", "changed-results:{task.*,ticket.priority,early}"];
+    let live = job.follow("", &[APPLY, accepted].concat()).await;
     let changes = [
         "ALTER TABLE task MODIFY priority enum('low', 'normal', 'high'), MODIFY state enum('b', 'a')",
         "INSERT INTO task VALUES (3, 'normal', 'a')",
@@ -93,6 +94,60 @@ async fn a_shared_sequence_issues_each_number_once() {
     ];
     assert_true(&job.source, &numbers).await;
     live.complete().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn existing_counters_for_one_sequence_need_acceptance() {
+    let source =
+        "CREATE SEQUENCE doc; CREATE TABLE invoice (id int PRIMARY KEY DEFAULT nextval('doc'));
+        CREATE TABLE credit_note (LIKE invoice INCLUDING ALL)";
+    let target = "CREATE TABLE invoice (id int AUTO_INCREMENT PRIMARY KEY);
+        CREATE TABLE credit_note LIKE invoice";
+    let job = Migration::new((Postgres, source), (Mariadb, target)).await;
+    let refused = job.run("clone", &TRUNCATE).await;
+    assert!(refused.stderr.contains("changed-results:doc"), "{refused}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_view_whose_later_rows_can_differ_needs_acceptance() {
+    let source =
+        "CREATE TABLE t (id int PRIMARY KEY, name varchar(9)); INSERT INTO t VALUES (1, 'abc');
+        CREATE VIEW inexact AS SELECT id FROM t WHERE instr(name, 'b') > 0;
+        CREATE VIEW plain AS SELECT id, name FROM t WHERE id > 0";
+    let job = Migration::new((Mariadb, source), (Postgres, "")).await;
+    let refused = job.env.clone(&job.source, &job.target, &[]).run().await;
+    assert!(
+        refused.stderr.contains("changed-results:inexact"),
+        "{refused}"
+    );
+    let accept = ["--accept=changed-results:inexact"];
+    job.env.copy(&job.source, &job.target, &accept).await;
+    assert_true(
+        &job.target,
+        &["count(*) = 1 FROM inexact JOIN plain USING (id)"],
+    )
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_is_not_truncated_if_its_rows_cannot_be_loaded_again() {
+    let source = "CREATE TABLE stock (id int PRIMARY KEY, n int CHECK (n > 0));
+        PRAGMA ignore_check_constraints = 1; INSERT INTO stock VALUES (1, -1)";
+    let job = Migration::new((Sqlite, source), (Postgres, "")).await;
+    job.env.copy(&job.source, &job.target, &[]).await;
+    let refused = job
+        .env
+        .clone(&job.source, &job.target, &TRUNCATE)
+        .run()
+        .await;
+    assert!(
+        refused.stderr.contains("DROP CONSTRAINT stock_n_check"),
+        "{refused}"
+    );
+    assert_true(&job.target, &["count(*) = 1 FROM stock"]).await;
+    job.source.exec(&["UPDATE stock SET n = 1"]).await;
+    job.target.exec(&["DELETE FROM stock"]).await;
+    job.env.copy(&job.source, &job.target, &TRUNCATE).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -105,7 +105,8 @@ async fn sqlite_keys_use_an_extension_in_another_schema() {
     target.script(extension).await;
     let refused = env.clone(&source, &target, &[SETTING]).run().await;
     assert!(refused.stderr.contains("SET search_path"), "{refused}");
-    env.copy(&source, &target, &[SETTING, ACCEPT_CASE]).await;
+    let options = [SETTING, ACCEPT_CASE, "--accept=changed-results:signed"];
+    env.copy(&source, &target, &options).await;
     let verify = ["verify", source.url.as_str(), target.url.as_str(), SETTING];
     Sterna::new(env.dir.path(), &verify).ok().await;
     assert_eq!(

@@ -51,6 +51,7 @@ async fn there_and_back(a: Kind, b: Kind) {
             "--accept=changed-results:film.rating",
         ],
         Sqlite if a.is_mysql() => &["--accept=omitted-integrity:on *"],
+        _ if a == Postgres && b.is_mysql() => &["--accept=changed-results:film.rating"],
         _ => &[],
     };
     // The triggers that replaced ON UPDATE clauses are not translated back.

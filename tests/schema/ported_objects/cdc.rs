@@ -5,7 +5,7 @@ use test_support::processes::sterna_command::{TestDir, read_lossy, short_wait};
 use test_support::test_env::Database;
 use test_support::wait::until;
 
-use super::{PEOPLE, assert_states, count, is_readable};
+use super::{ACCEPT_VIEWS, PEOPLE, assert_states, count, is_readable};
 use crate::cutover::engine_pairs::DatabasePair;
 use crate::cutover::fixture::CutoverFixture;
 use crate::faults::fixture::server_pool::Engine;
@@ -26,8 +26,8 @@ async fn start_and_abort_cutover(
     let hold = FaultHold::new();
     let held = [("STERNA_FAULT", hold.at("cutover-settled"))];
     let urls = (pair.source.url.as_str(), pair.target.url.as_str());
-    let fixture =
-        CutoverFixture::start_with(dir, urls, options, &held, &["--drift", "apply"]).await;
+    let flags = ["--drift", "apply", ACCEPT_VIEWS];
+    let fixture = CutoverFixture::start_with(dir, urls, options, &held, &flags).await;
     fixture.run(&["cutover", "--yes"]).await.expect_ok();
     fixture.until_step("settling").await;
     fixture.run(&["cutover", "abort"]).await.expect_ok();

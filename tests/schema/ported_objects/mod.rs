@@ -23,11 +23,18 @@ const PEOPLE: [&str; 7] = [
     "CREATE VIEW sounds AS SELECT soundex(name) AS sound FROM person",
 ];
 
+/// Accepts the views of [`PEOPLE`] that have a caveat.
+const ACCEPT_VIEWS: &str = "--accept=changed-results:{*_ann,average}";
+
 /// Runs `sterna clone` and returns its JSON report.
 async fn copy(env: &TestEnv, source: &Database, target: &Database, args: &[&str]) -> Value {
-    env.copy(source, target, &[args, &["-o", "json"]].concat())
-        .await
-        .json()
+    env.copy(
+        source,
+        target,
+        &[args, &["-o", "json", ACCEPT_VIEWS]].concat(),
+    )
+    .await
+    .json()
 }
 
 /// Asserts the states of objects, given as `name=state` and separated by spaces.

@@ -3,7 +3,7 @@
 use test_support::processes::sterna_command::Sterna;
 use test_support::test_env::{Kind, TestEnv};
 
-use super::{PEOPLE, assert_states, copy, count};
+use super::{ACCEPT_VIEWS, PEOPLE, assert_states, copy, count};
 
 /// An assignment, and whether it sets the columns `first_at` and `second_at` to the current time.
 const UPDATES: [(&str, [u64; 2]); 6] = [
@@ -85,7 +85,7 @@ async fn an_account_that_cannot_disable_triggers_can_copy_and_resync() {
                 "UPDATE person SET score = {score}, changed = changed"
             )])
             .await;
-        Sterna::new(env.dir.path(), &["clone", &source.url, &url])
+        Sterna::new(env.dir.path(), &["clone", &source.url, &url, ACCEPT_VIEWS])
             .args(args)
             .ok()
             .await;

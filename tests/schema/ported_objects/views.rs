@@ -5,7 +5,7 @@ use test_support::processes::sterna_command::{Sterna, short_wait};
 use test_support::test_env::{Database, Kind, TestEnv};
 use test_support::wait::until;
 
-use super::{PEOPLE, assert_states, copy, count, is_readable};
+use super::{ACCEPT_VIEWS, PEOPLE, assert_states, copy, count, is_readable};
 
 async fn people_to(kind: Kind) -> (TestEnv, Database, Database) {
     let env = TestEnv::new(&[Kind::Mariadb, kind])
@@ -103,7 +103,7 @@ async fn a_view_that_the_application_has_replaced_is_kept() {
 async fn a_write_to_the_source_leaves_a_view_unverified() {
     let (env, source, target) = people_to(Kind::Postgres).await;
     let hold = FaultHold::new();
-    let clone = env.clone(&source, &target, &["-o", "json"]);
+    let clone = env.clone(&source, &target, &["-o", "json", ACCEPT_VIEWS]);
     let running = clone
         .env("STERNA_FAULT", &hold.at("objects-midway"))
         .spawn();
@@ -176,6 +176,7 @@ async fn views_that_were_not_compared_can_be_verified_later() {
             &target.url,
             "--target-mode",
             "recreate",
+            ACCEPT_VIEWS,
         ])
         .await,
         unverified,

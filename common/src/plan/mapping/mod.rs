@@ -137,7 +137,7 @@ pub(super) fn map_planned_tables(
         }
         verdicts.push(columns);
     }
-    weakened_columns::report_shared_sequences(sources, &tables, &context, &mut mapping);
+    weakened_columns::report_shared_sequences(sources, &tables, &context, spec, &mut mapping);
     withdraw_omitted_defaults(&converted, &mut mapping);
     rename_native_schemas(&mut tables, &context, spec);
     // Reverse and reload jobs inherit accepted losses, whose columns may be dropped or renamed.

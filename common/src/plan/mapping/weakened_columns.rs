@@ -1,7 +1,7 @@
 //! Finds the columns of newly created tables that would behave differently than on another engine's
 //! source, although every copied value arrives. Each is an omission that the user must accept.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::casts::{TableOrigin, find_cast};
 use crate::engine::mapping::label_order::is_alphabetical;
@@ -76,18 +76,14 @@ fn report_label_order(
         };
         let (kind, effect) = match &from.canonical {
             _ if find_cast(spec, origin, from).is_some() => continue,
-            CanonicalType::Enum { values } if is_text && !is_sorted(values) => (
+            CanonicalType::Enum { values } if !is_sorted(values) => (
                 "enum order of",
-                "ORDER BY uses the text of its labels instead of their order",
+                if is_text {
+                    "ORDER BY uses the text of its labels instead of their order"
+                } else {
+                    "<, >, MIN and MAX compare its labels by text on one side, and on the other by their order"
+                },
             ),
-            CanonicalType::Enum { values }
-                if engine.dialect().lists_values(to) && !is_sorted(values) =>
-            {
-                (
-                    "enum order of",
-                    "<, >, MIN and MAX use the text of its labels instead of their order",
-                )
-            }
             CanonicalType::Set { values } if is_text && values.len() > 1 => (
                 "member order of",
                 "neither ORDER BY nor a new value follows the order of the members",
@@ -105,32 +101,47 @@ fn report_label_order(
     }
 }
 
-/// Reports each sequence that several counters replace.
+/// Reports each sequence that several counters replace. If the job selects only some tables, the others
+/// may use a sequence that its column does not own.
 pub(super) fn report_shared_sequences(
     sources: &[&TableSchema],
     targets: &[TableSchema],
     context: &MappingContext<'_>,
+    spec: &JobSpec,
     mapping: &mut MappingDiagnostics,
 ) {
     if context.from == context.to {
         return;
     }
-    let mut counters: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    let is_partial = spec.loads_live_database()
+        && !spec.include.is_empty()
+        && spec.include.iter().all(|pattern| pattern != "*");
+    let (mut counters, mut borrowed) = (BTreeMap::<&str, Vec<String>>::new(), BTreeSet::new());
     for (source, target) in sources.iter().zip(targets) {
         let pairs = source.columns.iter().zip(&target.columns);
         for (column, _) in pairs.filter(|(_, to)| to.auto_increment && to.default.is_none()) {
             if let Some(sequence) = column.default_sequence(context.from) {
                 let name = format!("{}.{}", source.full_name(), column.name);
                 counters.entry(sequence).or_default().push(name);
+                borrowed.extend((is_partial && !column.auto_increment).then_some(sequence));
             }
         }
     }
-    for (sequence, columns) in counters.into_iter().filter(|(_, it)| it.len() > 1) {
-        let columns = columns.join(", ");
-        let note = format!(
-            "{columns} share sequence {sequence}, but get separate counters that issue the same \
-             numbers"
-        );
+    for (sequence, users) in counters {
+        let columns = users.join(", ");
+        let note = if users.len() > 1 {
+            format!(
+                "{columns} share sequence {sequence}, but get separate counters that issue the same \
+                 numbers"
+            )
+        } else if borrowed.contains(sequence) {
+            format!(
+                "{columns} gets a counter instead of sequence {sequence}, which a table outside the job \
+                 may share: copy all its tables in one job"
+            )
+        } else {
+            continue;
+        };
         mapping.omit(Omission::new(
             Omission::SHARED_SEQUENCE,
             sequence,

@@ -110,14 +110,17 @@ pub(super) fn plan_objects(
     let Porting {
         steps,
         mut omitted,
-        items,
+        mut items,
     } = port_objects(plan, spec);
     for step in steps {
         let adopted = "the job creates no objects on a target that was loaded separately";
         let reason = step
             .withheld
             .or((!plan.strategy.ports_objects).then_some(adopted));
-        omitted.extend(reason.map(|reason| ObjectStatus::omitted(&step.object.source, reason)));
+        let source = &step.object.source;
+        omitted.extend(reason.map(|reason| ObjectStatus::omitted(source, reason)));
+        let view = step.comparison.filter(|_| reason.is_none());
+        items.extend(view.and_then(|view| view.inexact_results(&source.name)));
     }
     record_states(plan, omitted);
     let check_options = plan.lost_check_options(spec, objects);

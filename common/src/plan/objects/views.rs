@@ -7,12 +7,13 @@ use crate::engine::object_syntax::qualified_name;
 use crate::plan::data_loss::ColumnVerdict;
 use crate::plan::partitioner::TableSplit;
 use crate::plan::{Plan, TablePlan, naming};
+use crate::schema::inventory::{Consequence, Item, Reason};
 use crate::schema::ported_object::{ObjectStatus, PortedObject, TargetObject};
 use crate::schema::{CanonicalType, CellForm, Column, Engine, SchemaObject, TableRef, TableSchema};
 use crate::spec::job::JobSpec;
 use crate::spec::name_rule::NameRule;
 use crate::sql::translate::{
-    ColumnComparison, Relations, Server, TranslatedView, Translator, Untranslatable,
+    ColumnComparison, Relations, Server, TranslatedView, Translator, UTC_CAVEAT, Untranslatable,
 };
 
 /// A view or some columns of a table on both sides. Columns correspond by position.
@@ -40,6 +41,16 @@ pub struct ViewComparison {
 }
 
 impl ViewComparison {
+    /// Returns the item for a view with caveats, whose rows can differ after later writes. The servers'
+    /// zones decide whether UTC makes a difference.
+    pub(super) fn inexact_results(mut self, name: &str) -> Option<Item> {
+        self.caveats.retain(|caveat| caveat != UTC_CAVEAT);
+        let note = format!("view {name}: {}", self.caveats.join("; "));
+        let (reason, consequence) = (Reason::NoEquivalent, Consequence::Results);
+        let item = Item::omitted("exact results of view", name, reason, consequence);
+        (!self.caveats.is_empty()).then(|| item.with_note(note))
+    }
+
     /// Returns the estimated size of the tables that the view reads.
     pub fn input_bytes(&self, plan: &Plan) -> u64 {
         self.tables

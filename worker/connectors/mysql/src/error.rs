@@ -15,6 +15,8 @@ pub(crate) const SYNTAX_ERROR: u16 = 1064;
 pub(crate) const LOCK_WAIT_TIMEOUT: u16 = 1205;
 pub(crate) const QUERY_INTERRUPTED: u16 = 1317;
 pub(crate) const DUPLICATE_KEY: u16 = 1062;
+/// Only MySQL reports this number.
+const CHECK_VIOLATED: u16 = 3819;
 /// Server error: a value was truncated or is not a member of its `ENUM`.
 pub(crate) const DATA_TRUNCATED: u16 = 1265;
 /// Server error: the statement cannot be prepared or executed in bulk.
@@ -126,6 +128,11 @@ pub(crate) fn classify(error: &Driver, endpoint: &str, role: Role) -> MysqlError
         let fix = "if the account uses socket authentication, as root does on Debian and Ubuntu, \
              run the command as that operating system user with \
              ?socket=/run/mysqld/mysqld.sock in the URL; otherwise check the password";
+        failure.fixes.push(fix.to_owned());
+    }
+    if number == CHECK_VIOLATED && role == Role::Target {
+        let fix = "correct the row on the source; or run ALTER TABLE ... ALTER CHECK ... NOT ENFORCED on \
+             the target, and resume the job";
         failure.fixes.push(fix.to_owned());
     }
     MysqlError {

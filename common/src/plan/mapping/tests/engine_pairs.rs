@@ -418,10 +418,10 @@ fn only_earlier_jobs_store_numbers_as_text() {
 fn a_lost_enum_order_is_an_omission() {
     use Engine::{Mysql, Postgres, Sqlite};
     for (from, to, labels, is_lost) in [
-        (Mysql, Postgres, ["low", "high"], false),
+        (Mysql, Postgres, ["low", "high"], true),
         (Mysql, Postgres, ["draft", "published"], false),
         (Mysql, Postgres, ["in", "in_use"], false),
-        (Mysql, Postgres, ["Z", "a"], false),
+        (Mysql, Postgres, ["Z", "a"], true),
         (Mysql, Sqlite, ["low", "high"], true),
         (Mysql, Sqlite, ["Z", "a"], false),
         (Postgres, Sqlite, ["low", "high"], true),

@@ -19,6 +19,7 @@ mod server;
 mod source;
 mod target;
 mod target_triggers;
+mod unvalidated_checks;
 
 use std::collections::BTreeMap;
 

@@ -13,7 +13,9 @@ use connector_base::shared::preflight::check_result_builders::{format_name_list,
 use connector_base::{Error, Result};
 
 use super::check_context::PostgresChecker;
-use super::{case_insensitive, schema_objects, schema_privileges, target_triggers};
+use super::{
+    case_insensitive, schema_objects, schema_privileges, target_triggers, unvalidated_checks,
+};
 use crate::connection::managed_services::Activation;
 use crate::connection::quote::ident;
 use crate::ddl::sequence_advance::sequence_columns;
@@ -32,6 +34,9 @@ pub(crate) async fn run_target_checks(checker: &mut PostgresChecker<'_>) -> Vec<
     checks.push(checker.finish_check("existing-tables", result).await);
     if let Some(result) = check_dependents(checker).await.transpose() {
         checks.push(checker.finish_check("dependents", result).await);
+    }
+    if let Some(result) = unvalidated_checks::check(checker).await.transpose() {
+        checks.push(checker.finish_check(unvalidated_checks::NAME, result).await);
     }
     let result = schema_objects::check_objects(checker).await;
     checks.push(checker.finish_check("objects", result).await);
