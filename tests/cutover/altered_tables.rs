@@ -59,7 +59,7 @@ async fn changes_on_postgres_are_translated_for_mariadb() {
     fixture.switch("cutover").await;
     let on_postgres = [
         "ALTER TABLE tag ADD shown smallint NOT NULL DEFAULT 1, DROP unused, DROP CONSTRAINT few",
-        "ALTER TABLE tag ALTER title TYPE varchar(30)",
+        "ALTER TABLE tag ALTER title TYPE varchar(30), DROP CONSTRAINT tag_title_check",
         "ALTER TABLE tag RENAME uses TO hits",
         "ALTER TABLE tag RENAME TO label",
         "INSERT INTO label (hits, title, shown) VALUES (2, 'a much longer title', 0)",

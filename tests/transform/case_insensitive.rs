@@ -241,3 +241,24 @@ async fn citext_is_not_created_outside_the_search_path() {
     job.env.copy(&job.source, &target, &[]).await;
     assert_true(&target, &["count(*) = 1 FROM app.t WHERE name = 'AB'"]).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_length_of_a_citext_column_holds_in_a_failback() {
+    let source = "CREATE TABLE t (id int PRIMARY KEY, `Full name` varchar(255), code varchar(40))";
+    let job = Migration::new((Kind::Mariadb, source), (Kind::Postgres, "")).await;
+    let live = job.follow("", &["--drift", "apply"]).await;
+    let dry_run = live.run(&["cutover", "--dry-run"]).await;
+    assert!(!dry_run.stdout.contains("text-length"), "{dry_run}");
+    live.switch("cutover").await;
+    let changes = [
+        r#"CREATE INDEX by_name ON t ("Full name")"#,
+        "CREATE UNIQUE INDEX by_code ON t (code)",
+    ];
+    job.target.exec(&changes).await;
+    live.until_ready("reverse").await;
+    live.switch("reverse").await;
+    let indexes = "count(*) = 2 FROM information_schema.statistics WHERE table_schema = DATABASE() AND \
+        index_name LIKE 'by%' AND sub_part IS NULL";
+    assert_true(&job.source, &[indexes]).await;
+    live.complete().await;
+}

@@ -33,6 +33,7 @@ use serde::{Deserialize, Serialize};
 
 use self::data_loss::{ColumnVerdict, Loss};
 use self::mapping::MappedTables;
+use self::mapping::case_insensitive::checked_lengths;
 use self::page_split_selection::HeapLayouts;
 use self::partitioner::{TableSplit, bucket_count, partition_count};
 use self::strategy::PlanStrategy;
@@ -518,8 +519,9 @@ fn prepare_canonical_reads(catalog: &mut Catalog, spec: &JobSpec) {
     }
 }
 
-/// Like [`transform_and_map`], but another engine's columns get the constraints of their domains. The
-/// plan's source tables stay as inspected, so that they can be compared with later inspections.
+/// Like [`transform_and_map`], but another engine's columns get the constraints of their domains, and
+/// the lengths that constraints stand for. The plan's source tables stay as inspected, so that they can
+/// be compared with later inspections.
 fn map_with_domains(
     catalog: &mut Catalog,
     spec: &JobSpec,
@@ -529,12 +531,20 @@ fn map_with_domains(
     let from = catalog.source.engine;
     let is_domain = |object: &SchemaObject| object.kind == "domain";
     let has_domains = catalog.objects.iter().any(is_domain);
-    if from == catalog.target.engine || !has_domains || spec.has_earlier_defaults {
+    let lengths = |table: &InspectedTable| checked_lengths(&table.schema, from);
+    if from == catalog.target.engine
+        || spec.has_earlier_defaults
+        || (!has_domains && catalog.tables.iter().all(|table| lengths(table).is_empty()))
+    {
         return transform_and_map(catalog, spec, others, omitted);
     }
     let mut inlined = catalog.clone();
     inlined.objects.retain(is_domain);
     for table in &mut inlined.tables {
+        for (position, max) in lengths(table) {
+            let max_chars = Some(max);
+            table.schema.columns[position].canonical = CanonicalType::Text { max_chars };
+        }
         from.dialect()
             .inline_domains(&mut table.schema, &inlined.objects);
     }

@@ -143,12 +143,13 @@ async fn table_altered_before_the_toast_read_is_reloaded() {
         let target = lab.database(Kind::Sqlite, "unread_copy").await;
         source.exec(&note_table(&source)).await;
         source.exec(&["ALTER TABLE note ADD spare int"]).await;
-        lab.follow_until_synced(&source, &target, &[]).await;
+        let accept = "--accept=changed-results:*.about";
+        lab.follow_until_synced(&source, &target, &[accept]).await;
         let update = "UPDATE note SET title = 'new' WHERE id = 1";
         source
             .exec(&[update, &format!("ALTER TABLE note {alter}")])
             .await;
-        let job = || lab.follow(&source, &target, &["--complete"]);
+        let job = || lab.follow(&source, &target, &["--complete", accept]);
         let stopped = job().run().await;
         assert!(stopped.stderr.contains("error[ST2015]"), "{stopped}");
         job()

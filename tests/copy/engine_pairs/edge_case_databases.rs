@@ -193,6 +193,10 @@ impl EdgeCaseSource {
             // The scripts have triggers, rules, defaults and expressions that only their engine runs.
             args.extend(["--accept", "changed-results:*"]);
         }
+        if self.source.kind == Sqlite && self.target_kind != Sqlite {
+            // One NOCASE key has both É and é, which the servers' case-insensitive text equates.
+            args.push("--case-insensitive=off");
+        }
         args.extend(torture::accepted_omissions(self.source.kind));
         args
     }

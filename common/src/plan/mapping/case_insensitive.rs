@@ -282,6 +282,23 @@ pub(super) fn add_length_checks(tables: &mut [TableSchema], to: Engine) {
     }
 }
 
+/// The inverse of [`add_length_checks`]: returns the position and the length of each source column that
+/// such a constraint limits.
+pub(crate) fn checked_lengths(table: &TableSchema, from: Engine) -> Vec<(usize, u32)> {
+    let (name, lexis) = (from.dialect().case_insensitive_type(), &from.facts().lexis);
+    // The server adds parentheses and a cast, and quotes a name only if it must.
+    let bare = |sql: &str| sql.replace("::text", "").replace(['(', ')', ' ', '"'], "");
+    let length = |(position, column): (usize, &Column)| {
+        let test = bare(&format!("{}({}) <=", lexis.char_length, column.name));
+        let limit =
+            |check: &CheckConstraint| bare(&check.expression).strip_prefix(&test)?.parse().ok();
+        Some((position, table.checks.iter().filter_map(limit).min()?))
+    };
+    let columns = table.columns.iter().enumerate();
+    let typed = columns.filter(|(_, column)| name == Some(column.native_type.as_str()));
+    typed.filter_map(length).collect()
+}
+
 /// Notes how a created or existing table on another engine compares text differently.
 pub(super) fn note_differences(
     source: &TableSchema,
