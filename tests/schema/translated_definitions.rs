@@ -2,8 +2,8 @@
 //! failback. What a schema change loses is refused at the cutover.
 
 use test_support::processes::sterna_command::{Sterna, short_wait};
-use test_support::test_env::Database;
-use test_support::test_env::Kind::{Mariadb, Postgres, Sqlite};
+use test_support::test_env::Kind::{Mariadb, Mysql9, Postgres, Sqlite};
+use test_support::test_env::{Database, TestEnv};
 use test_support::wait::until;
 
 use super::sql_translation::session::Session;
@@ -236,6 +236,29 @@ async fn rows_that_violate_a_check_arrive_on_another_engine() {
         ];
         assert_rejected(&job.target, &invalid).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_violating_row_reaches_mysql_with_the_printed_remedy() {
+    let Some(env) = TestEnv::new(&[Mysql9]).await else {
+        return;
+    };
+    let (source, target) = (
+        env.database(Sqlite, "src").await,
+        env.database(Mysql9, "tgt").await,
+    );
+    let script = "CREATE TABLE stock (id int PRIMARY KEY, n int, CONSTRAINT held CHECK (n > 0));
+        PRAGMA ignore_check_constraints = 1; INSERT INTO stock VALUES (1, -1)";
+    source.script(script).await;
+    let state = env.dir.file("state");
+    let args = ["clone", &source.url, &target.url, "--state-dir", &state];
+    let stopped = Sterna::new(env.dir.path(), &args).run().await;
+    assert!(stopped.stderr.contains("NOT ENFORCED"), "{stopped}");
+    target
+        .exec(&["ALTER TABLE stock ALTER CHECK held NOT ENFORCED"])
+        .await;
+    Sterna::new(env.dir.path(), &args).ok().await;
+    assert_true(&target, &["n = -1 FROM stock"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -16,7 +16,9 @@ pub(crate) const LOCK_WAIT_TIMEOUT: u16 = 1205;
 pub(crate) const QUERY_INTERRUPTED: u16 = 1317;
 pub(crate) const DUPLICATE_KEY: u16 = 1062;
 /// Only MySQL reports this number.
-const CHECK_VIOLATED: u16 = 3819;
+pub(crate) const CHECK_VIOLATED: u16 = 3819;
+pub(crate) const VIOLATING_ROW_REMEDY: &str = "correct the row on the source; or run ALTER TABLE ... \
+    ALTER CHECK ... NOT ENFORCED on the target, and resume the job";
 /// Server error: a value was truncated or is not a member of its `ENUM`.
 pub(crate) const DATA_TRUNCATED: u16 = 1265;
 /// Server error: the statement cannot be prepared or executed in bulk.
@@ -131,9 +133,7 @@ pub(crate) fn classify(error: &Driver, endpoint: &str, role: Role) -> MysqlError
         failure.fixes.push(fix.to_owned());
     }
     if number == CHECK_VIOLATED && role == Role::Target {
-        let fix = "correct the row on the source; or run ALTER TABLE ... ALTER CHECK ... NOT ENFORCED on \
-             the target, and resume the job";
-        failure.fixes.push(fix.to_owned());
+        failure.fixes.push(VIOLATING_ROW_REMEDY.to_owned());
     }
     MysqlError {
         number,

@@ -36,7 +36,9 @@ use crate::connection::quote::{
     database_of, push_binary_literal, quote_ident, scalar_literal, table_name, text_literal,
 };
 use crate::connection::session::{MysqlSession, SQL_MODE, SQL_MODE_LAX, StatementOutcome};
-use crate::error::{DATA_TRUNCATED, DUPLICATE_KEY, MysqlError};
+use crate::error::{
+    CHECK_VIOLATED, DATA_TRUNCATED, DUPLICATE_KEY, MysqlError, VIOLATING_ROW_REMEDY,
+};
 
 /// Target size of one `INSERT` statement in bytes. A single long row can exceed it.
 const INSERT_BYTES: usize = 1 << 20;
@@ -466,6 +468,9 @@ impl MysqlTableLoader {
         let mut failure = Failure::new(code, what);
         if let Some((number, message)) = duplicate {
             failure = failure.caused_by(ServerCode::Number(u32::from(*number)), message);
+        }
+        if warnings.iter().any(|(number, _)| *number == CHECK_VIOLATED) {
+            failure = failure.fix(VIOLATING_ROW_REMEDY);
         }
         Error::refused(failure)
     }
