@@ -394,29 +394,34 @@ async fn sqlite_column_renamed_before_cdc_starts_is_reported() {
     row_diff::assert_same(&source, &target, &[]).await;
 }
 
-/// The size query waits for the table's lock and returns NULL once the DROP commits.
+/// A query waits for the lock of the relation. After the commit, the size of a table is NULL, and the
+/// name of a sequence is undefined.
 #[tokio::test(flavor = "multi_thread")]
-async fn table_dropped_during_inspection_is_skipped() {
+async fn ddl_that_commits_during_an_inspection_does_not_fail_the_job() {
     let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
-    let source = lab.database(Kind::Postgres, "dropping").await;
-    let target = lab.database(Kind::Postgres, "dropping_copy").await;
-    let tables = "CREATE TABLE t (id int PRIMARY KEY); CREATE TABLE going (id int PRIMARY KEY)";
-    source.exec(&[tables]).await;
-    let mut other = DbSession::open(&source).await.expect("the server responds");
-    other
-        .run("BEGIN; DROP TABLE going")
-        .await
-        .expect("the operation is permitted");
-    let job = lab.clone(&source, &target, &[]).spawn();
-    let waits = "SELECT count(*) > 0 FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'";
-    let is_waiting = || async { source.query_bool(waits).await.ok().filter(|waits| *waits) };
-    until("the job to block on the lock", secs(60), is_waiting).await;
-    other
-        .run("COMMIT")
-        .await
-        .expect("the operation is permitted");
-    job.finish(secs(150)).await.expect_ok();
-    row_diff::assert_same(&source, &target, &[]).await;
+    for (name, ddl) in [
+        ("dropping", "DROP TABLE going"),
+        ("renaming", "ALTER TABLE going_id_seq RENAME TO gone"),
+    ] {
+        let source = lab.database(Kind::Postgres, name).await;
+        let target = lab.database(Kind::Postgres, &format!("{name}_copy")).await;
+        let tables =
+            "CREATE TABLE t (id int PRIMARY KEY); CREATE TABLE going (id serial PRIMARY KEY)";
+        source.exec(&[tables]).await;
+        let mut other = DbSession::open(&source).await.expect("the server responds");
+        let begin = format!("BEGIN; {ddl}");
+        other.run(&begin).await.expect("the operation is permitted");
+        let job = lab.clone(&source, &target, &[]).spawn();
+        let waits = "SELECT count(*) > 0 FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'";
+        let is_waiting = || async { source.query_bool(waits).await.ok().filter(|waits| *waits) };
+        until("the job to block on the lock", secs(60), is_waiting).await;
+        other
+            .run("COMMIT")
+            .await
+            .expect("the operation is permitted");
+        job.finish(secs(150)).await.expect_ok();
+        row_diff::assert_same(&source, &target, &[]).await;
+    }
 }
 
 /// Swaps a source table after planning and before the start position is established, without

@@ -174,6 +174,17 @@ pub(crate) fn is_unavailable(error: &Error) -> bool {
     .any(|sqlstate| error.has_server_code(&ServerCode::SqlState(sqlstate.to_owned())))
 }
 
+/// Makes an undefined relation or schema a transient error. This suits a query that names what the
+/// catalog has just listed, because the next attempt no longer lists what DDL has dropped or renamed.
+pub(crate) fn retry_if_dropped(mut error: Error) -> Error {
+    const UNDEFINED_SCHEMA: &str = "3F000";
+    let is_code = |code: &str| error.has_server_code(&ServerCode::SqlState(code.to_owned()));
+    if is_code(UNDEFINED_TABLE) || is_code(UNDEFINED_SCHEMA) {
+        error.class = ErrorClass::Transient;
+    }
+    error
+}
+
 /// Classifies the body of an ErrorResponse message.
 pub(crate) fn classify_response(body: &[u8], endpoint: &str, role: Role) -> PgError {
     let fields = ErrorFields::parse(body);

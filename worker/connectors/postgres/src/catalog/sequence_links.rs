@@ -7,7 +7,7 @@ use common::schema::{Engine, TableSchema};
 use connector_base::{Result, Role};
 
 use super::sequence_privileges::IS_READABLE;
-use super::table_queries::{USER_SCHEMAS, not_in_extension, query_as};
+use super::table_queries::{USER_SCHEMAS, not_in_extension, query_as, query_listed};
 use crate::connection::quote::quote_literal;
 use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
 
@@ -23,7 +23,7 @@ pub(crate) fn default_sequence_sql() -> String {
     )
 }
 
-/// Implements `Connector::sequences`. A sequence is linked if a numeric column owns it or has it as its
+/// Implements `ServerObjects::sequences`. A sequence is linked if a numeric column owns it or has it as its
 /// default.
 pub(crate) async fn list_sequences(
     host: &PgEndpoint,
@@ -50,6 +50,12 @@ pub(crate) async fn list_sequences(
     query_as(&mut session, &sql).await
 }
 
+#[derive(serde::Deserialize)]
+struct NextValueRow {
+    name: String,
+    next: String,
+}
+
 /// Returns for each table a value above those that its [`TableSchema::key_sequence`] has issued, if the
 /// account can read that sequence.
 pub(crate) async fn key_sequence_values(
@@ -69,16 +75,15 @@ pub(crate) async fn key_sequence_values(
         let queries = Vec::from_iter(readable.flatten().map(|name| {
             let literal = quote_literal(&name);
             format!(
-                "SELECT {literal}::text, (last_value::numeric + is_called::int)::text FROM {name}"
+                "SELECT {literal}::text AS name, (last_value::numeric + is_called::int)::text AS next \
+                 FROM {name}"
             )
         }));
         if queries.is_empty() {
             continue;
         }
-        for row in session.rows(&queries.join(" UNION ALL ")).await? {
-            let mut cells = row.into_iter().flatten();
-            values.extend(cells.next().zip(cells.next()));
-        }
+        let rows: Vec<NextValueRow> = query_listed(session, &queries.join(" UNION ALL ")).await?;
+        values.extend(rows.into_iter().map(|row| (row.name, row.next)));
     }
     let next = |name: Option<&str>| values.get(name?)?.parse().ok();
     Ok(names.into_iter().map(next).collect())

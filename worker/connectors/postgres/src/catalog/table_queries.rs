@@ -11,6 +11,7 @@ use connector_base::{Error, Result};
 use serde::de::DeserializeOwned;
 
 use crate::connection::session::PgSession;
+use crate::error::retry_if_dropped;
 
 /// FROM clause for the original replica identities that jobs record in publication comments. The
 /// alias p is the publication, and noted is a JSON array of table, identity and index. Comments in
@@ -28,6 +29,14 @@ pub(crate) async fn query_as<T: DeserializeOwned>(
     sql: &str,
 ) -> Result<Vec<T>> {
     CatalogQueries::new([sql.to_owned()]).next_as(session).await
+}
+
+/// Like [`query_as`], for a query that names relations which an earlier one has listed.
+pub(crate) async fn query_listed<T: DeserializeOwned>(
+    session: &mut PgSession,
+    sql: &str,
+) -> Result<Vec<T>> {
+    query_as(session, sql).await.map_err(retry_if_dropped)
 }
 
 /// Catalog queries that share one round trip.

@@ -15,6 +15,7 @@ use crate::catalog::table_queries::{USER_SCHEMAS, not_in_extension, query_as};
 use crate::connection::quote::quote_literal;
 use crate::connection::session::{PgEndpoint, PgPurpose};
 use crate::ddl::sequence_advance::{SequenceMove, continue_at, sequence_columns};
+use crate::error::retry_if_dropped;
 
 #[derive(Deserialize)]
 struct SequenceRow {
@@ -30,7 +31,7 @@ struct SequenceRow {
     bound: i64,
 }
 
-/// Implements `WriteBlocker::shard_sequences`.
+/// Implements `CutoverCounters::shard_sequences`.
 pub(super) async fn list(
     host: &PgEndpoint,
     role: Role,
@@ -67,7 +68,8 @@ pub(super) async fn list(
             ),
             false => "SELECT NULL::text".to_owned(),
         }));
-        let values = session.rows(&queries.join("; ")).await?;
+        let values = session.rows(&queries.join("; ")).await;
+        let values = values.map_err(|failed| retry_if_dropped(failed.error))?;
         for (row, next) in some.iter().zip(values) {
             let mut sequence =
                 ShardSequence::new(row.name.clone(), row.sql_name.clone(), row.step.into());
@@ -83,7 +85,7 @@ pub(super) async fn list(
     Ok(sequences)
 }
 
-/// Implements `WriteBlocker::interleave_sequences`.
+/// Implements `CutoverCounters::interleave_sequences`.
 pub(super) async fn interleave(
     host: &PgEndpoint,
     work: &WriteBlockRequest,
@@ -103,7 +105,7 @@ pub(super) async fn interleave(
     Ok(())
 }
 
-/// Implements `WriteBlocker::interleave_script`. `ALTER SEQUENCE` blocks `nextval` until the commit.
+/// Implements `CutoverCounters::interleave_script`. `ALTER SEQUENCE` blocks `nextval` until the commit.
 pub(super) fn script(change: &SeriesChange) -> String {
     let (name, next) = (
         &change.sequence.sql_name,

@@ -22,7 +22,7 @@ use self::missing_deps::MissingDependencies;
 pub(crate) use self::post_data_queries::CREATE_POLICY;
 use self::pre_data_queries::ObjectQuery;
 use super::sequence_privileges::IS_READABLE;
-use super::table_queries::{CatalogQueries, USER_SCHEMAS, not_in_extension, query_as};
+use super::table_queries::{CatalogQueries, USER_SCHEMAS, not_in_extension, query_listed};
 use super::tables::CatalogTable;
 use crate::connection::quote::quote_literal;
 use crate::connection::session::PgSession;
@@ -132,7 +132,7 @@ pub(crate) async fn read_objects(session: &mut PgSession) -> Result<Vec<CatalogO
     Ok(found)
 }
 
-/// Implements `Connector::object_secrets`.
+/// Implements `ServerObjects::object_secrets`.
 pub(crate) async fn read_secrets(session: &mut PgSession) -> Result<BTreeMap<String, String>> {
     let any = format!(
         "SELECT 1::text FROM {} LIMIT 1",
@@ -225,7 +225,7 @@ async fn read_sequence_values(
         });
         let union: Vec<String> = each.collect();
         let sql = format!("{} ORDER BY at", union.join(" UNION ALL "));
-        let rows: Vec<SequenceStateRow> = query_as(session, &sql).await?;
+        let rows: Vec<SequenceStateRow> = query_listed(session, &sql).await?;
         for (sequence, state) in some.iter().zip(rows) {
             if let Some(size @ 2..) = state.cache_value {
                 set_cache_size(found, &sequence.name, size);

@@ -20,7 +20,7 @@ use self::native_ddl::TableCatalogRows;
 use super::hypertables;
 use super::sequence_links::key_sequence_values;
 use super::sequence_privileges::{self, UnreadableSequence};
-use super::table_queries::{self, CatalogQueries, ENUM_VALUES_QUERY, query_as};
+use super::table_queries::{self, CatalogQueries, ENUM_VALUES_QUERY, query_as, query_listed};
 use super::type_mapping::{PgBaseType, canonical_type, parse_default};
 use crate::connection::session::PgSession;
 
@@ -376,7 +376,7 @@ pub(crate) async fn read_columns_by_oid(
 }
 
 /// Reads the next value of each table's first serial or identity column. Implements
-/// `Connector::next_values`.
+/// `Counters::next_values`.
 pub(crate) async fn read_next_values(
     session: &mut PgSession,
     relations: &[String],
@@ -635,7 +635,7 @@ async fn sequence_values(
         .collect();
     let mut values = BTreeMap::new();
     for some in queries.chunks(100) {
-        let rows: Vec<SequenceNextRow> = query_as(session, &some.join(" UNION ALL ")).await?;
+        let rows: Vec<SequenceNextRow> = query_listed(session, &some.join(" UNION ALL ")).await?;
         let known = rows.into_iter();
         values.extend(known.filter_map(|row| Some((row.oid, row.next?))));
     }
