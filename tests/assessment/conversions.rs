@@ -315,6 +315,34 @@ async fn utf8_in_latin1_columns_is_reported_and_decoded() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn keys_that_hold_accents_or_trailing_spaces_need_acceptance() {
+    let source = "CREATE TABLE t (id int PRIMARY KEY, login varchar(9) UNIQUE,
+            tag varchar(9) COLLATE utf8mb4_bin UNIQUE, mail varchar(9) UNIQUE,
+            exact varchar(9) COLLATE utf8mb4_bin UNIQUE, city text) CHARSET utf8mb4;
+        INSERT INTO t VALUES (1, 'René', 'new ', 'rene', 'é', 'Köln')";
+    for to in [Postgres, Sqlite] {
+        let job = Migration::new((Mariadb, source), (to, "")).await;
+        let refused = job.env.clone(&job.source, &job.target, &[]).run().await;
+        for word in ["ST2011", ": t.login, t.tag;", "changed-results:accents"] {
+            assert!(refused.stderr.contains(word), "{refused}");
+        }
+        let accept = ["--accept=changed-results:accents"];
+        job.env.copy(&job.source, &job.target, &accept).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn invalid_json_is_reported_and_arrives_as_text() {
+    let source = "CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1);
+        ALTER TABLE t ADD doc json NOT NULL; INSERT INTO t VALUES (2, '{}')";
+    let job = Migration::new((Mariadb, source), (Postgres, "")).await;
+    assert_eq!(summarize(&job.assess(&[]).await), ["t.doc storage-limit 1"]);
+    job.enable_choices();
+    job.run_job("clone", &[]).await.expect_ok();
+    assert_true(&job.target, &["doc = '' FROM t WHERE id = 1"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn sql_ascii_text_is_decoded_in_the_copy_and_in_cdc() {
     for to in [Postgres, Sqlite] {
         let job = Migration::new((Postgres, ""), (to, "")).await;

@@ -36,7 +36,7 @@ impl ValueProblem {
             ),
             Self::StorageLimit => (
                 "storage-limit",
-                "values that exceed the target column's size in bytes or its character set",
+                "values outside the target column's size in bytes, character set or syntax",
             ),
             Self::RuleFailed => ("rule-failed", "rows on which the job's expression fails"),
             Self::LongKey => (

@@ -223,6 +223,12 @@ pub trait Dialect: Sync {
         false
     }
 
+    /// Returns whether the column's collation equates letters that differ in their accents.
+    fn ignores_accents(&self, column: &Column) -> bool {
+        let _ = column;
+        false
+    }
+
     /// Returns whether the column's collation is case-insensitive.
     fn folds_case(&self, column: &Column) -> bool {
         let _ = column;

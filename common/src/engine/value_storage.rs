@@ -23,7 +23,7 @@ pub enum SpecialType {
 pub struct StorageLimits {
     /// The maximum size of a value as UTF-8.
     pub bytes_max: Option<usize>,
-    /// Returns whether the column's character set has all characters of a value.
+    /// Returns whether the column's character set or syntax admits a value.
     pub can_encode: Option<fn(&str) -> bool>,
 }
 

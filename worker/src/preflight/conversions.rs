@@ -1,5 +1,6 @@
-//! Asks what only the user knows about the values that a migration converts: their time zone and their
-//! encoding. A reload and reverse replication continue with the answers of their parent job.
+//! Asks what only the user knows about the values that a migration converts: their time zone, their
+//! encoding, and whether accents matter. A reload and reverse replication continue with the answers of
+//! their parent job.
 
 use common::assessment::behavior::server_zones::{ServerZones, TIME_ZONE_CHECK};
 use common::plan::Plan;
@@ -10,7 +11,7 @@ use common::spec::job::JobSpec;
 use connector_base::shared::preflight::check_result_builders::check_not_run;
 use connector_base::{Connector, Result, Role};
 
-use super::{assessment_input, text_encoding};
+use super::{accented_keys, assessment_input, text_encoding};
 use crate::task::inspect::planned_catalog::PlannedCatalog;
 
 /// Checks the conversions of a new job.
@@ -32,6 +33,7 @@ pub(super) async fn check(
         return Vec::new();
     };
     let mut checks = Vec::from_iter(text_encoding::check(source, &plan).await);
+    checks.extend(accented_keys::check(source, &plan).await);
     if ServerZones::are_needed(spec, &plan) {
         checks.extend(match assessment_input::read_zones(source, target).await {
             Ok(zones) => zones.check(spec, &plan),

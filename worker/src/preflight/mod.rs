@@ -3,6 +3,7 @@
 //!
 //! `sterna check`, `sterna plan` and the inspect task run them. No check modifies a database.
 
+mod accented_keys;
 pub(crate) mod access_control;
 pub(crate) mod access_widening;
 pub mod assessment_input;
@@ -13,6 +14,7 @@ mod clock_and_disk;
 pub(crate) mod conversions;
 pub(crate) mod ddl_dry_run;
 pub(crate) mod direction;
+mod first_rows;
 mod generated_columns;
 pub mod group;
 pub(crate) mod hazard_notes;

@@ -1,34 +1,35 @@
 //! The check `text-encoding`: a `latin1` column whose first rows look like UTF-8 would arrive garbled,
 //! so it needs a source encoding or acceptance. `sterna check --data` examines all rows.
 
-use std::time::Duration;
-
 use common::base::error_code::Code;
 use common::engine::value_storage::SpecialType;
 use common::plan::preflight_result::{Check, CheckScope};
 use common::plan::{Plan, TablePlan};
 use common::row::conversion::encoding::looks_like_utf8_in_latin1;
+use common::schema::Column;
 use common::schema::inventory::{Consequence, Item, Reason};
-use common::schema::{CellForm, TableSchema};
+use connector_base::Connector;
 use connector_base::shared::preflight::check_result_builders::format_name_list;
-use connector_base::{Connector, ReadRequest, Result};
 
-const SAMPLE_DEADLINE: Duration = Duration::from_secs(5);
+use super::first_rows;
+
 const FIX: &str = "pass --source-encoding utf-8, or utf-8,latin1 if some values really are latin1";
 
 /// Returns `None` if nothing suspicious was found in time.
 pub(super) async fn check(source: &dyn Connector, plan: &Plan) -> Option<Check> {
-    let mut items: Vec<Item> = Vec::new();
-    let sampling = async {
-        for table in &plan.tables {
-            if let Some(sampled) = converted_columns(plan, table) {
-                // Other checks report a table that cannot be read.
-                let found = suspicious_columns(source, &sampled).await;
-                items.extend(found.unwrap_or_default());
-            }
-        }
-    };
-    let _ = tokio::time::timeout(SAMPLE_DEADLINE, Box::pin(sampling)).await;
+    let is_garbled = |_: &Column, cell: &[u8]| looks_like_utf8_in_latin1(cell);
+    let found = first_rows::find_columns(source, plan, converted_columns, &is_garbled).await;
+    let items = Vec::from_iter(found.into_iter().map(|(table, column)| {
+        let name = format!("{table}.{column}");
+        Item::omitted(
+            "encoding of",
+            &name,
+            Reason::NotRequested,
+            Consequence::Results,
+        )
+        .with_parent(table)
+        .with_note(format!("UTF-8 in a latin1 column arrives garbled: {FIX}"))
+    }));
     if items.is_empty() {
         return None;
     }
@@ -43,8 +44,8 @@ pub(super) async fn check(source: &dyn Connector, plan: &Plan) -> Option<Check> 
     Some(check.with_items(items))
 }
 
-/// Returns the source table with only the columns that the job converts from `latin1`, if it has any.
-fn converted_columns(plan: &Plan, table: &TablePlan) -> Option<TableSchema> {
+/// Returns the source columns that the job converts from `latin1`.
+fn converted_columns(plan: &Plan, table: &TablePlan) -> Vec<Column> {
     let [reader, writer] = [&plan.source, &plan.target].map(|end| end.engine.dialect().values());
     let latin1 = Some(SpecialType::Latin1Text);
     let pairs = table.rows().copied_columns().zip(table.written());
@@ -59,29 +60,5 @@ fn converted_columns(plan: &Plan, table: &TablePlan) -> Option<TableSchema> {
             columns.push(column.clone());
         }
     }
-    (table.form == CellForm::Canonical && !columns.is_empty()).then(|| TableSchema {
-        columns,
-        ..table.source.clone()
-    })
-}
-
-async fn suspicious_columns(source: &dyn Connector, table: &TableSchema) -> Result<Vec<Item>> {
-    let mut reader = source.read(ReadRequest::all_rows(table)).await?;
-    let batch = reader.next().await?.unwrap_or_default();
-    let columns = table.columns.iter().enumerate().filter(|(index, _)| {
-        let cells = batch.cells().skip(*index).step_by(table.columns.len());
-        cells.flatten().any(looks_like_utf8_in_latin1)
-    });
-    let items = columns.map(|(_, column)| {
-        let name = format!("{}.{}", table.full_name(), column.name);
-        Item::omitted(
-            "encoding of",
-            &name,
-            Reason::NotRequested,
-            Consequence::Results,
-        )
-        .with_parent(table.full_name())
-        .with_note(format!("UTF-8 in a latin1 column arrives garbled: {FIX}"))
-    });
-    Ok(items.collect())
+    columns
 }

@@ -384,6 +384,11 @@ impl Dialect for MysqlDialect {
         collation.contains('_') && !collation.contains("nopad") && !collation.contains("0900")
     }
 
+    fn ignores_accents(&self, column: &Column) -> bool {
+        let collation = column.collation.as_deref().unwrap_or_default();
+        self.folds_case(column) && !collation.contains("_as_")
+    }
+
     fn folds_case(&self, column: &Column) -> bool {
         let collation = column.collation.as_deref().unwrap_or_default();
         let collation = collation.to_ascii_lowercase();

@@ -1,7 +1,9 @@
 //! The PostgreSQL and PostGIS types that conversions treat specially.
 
+use serde::de::IgnoredAny;
+
 use super::PostgresDialect;
-use crate::engine::value_storage::{SpecialType, ValueStorage};
+use crate::engine::value_storage::{SpecialType, StorageLimits, ValueStorage};
 use crate::row::conversion::GeometryConstraint;
 use crate::schema::{CanonicalType, Column, TableSchema};
 
@@ -27,6 +29,15 @@ impl ValueStorage for PostgresDialect {
             "interval" => Some(SpecialType::Duration),
             "jsonb" => Some(SpecialType::DecodedJson),
             _ => parse_geometry_type(&native).map(SpecialType::ExtendedGeometry),
+        }
+    }
+
+    fn storage_limits(&self, column: &Column) -> StorageLimits {
+        // MariaDB gives existing rows an empty string when it adds a JSON column that is NOT NULL.
+        let is_json: fn(&str) -> bool = |text| serde_json::from_str::<IgnoredAny>(text).is_ok();
+        StorageLimits {
+            bytes_max: None,
+            can_encode: (column.canonical == CanonicalType::Json).then_some(is_json),
         }
     }
 

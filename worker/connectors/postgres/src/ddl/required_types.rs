@@ -3,7 +3,7 @@
 //! What is missing is created in the job's default schema. An existing `citext` may be in any schema.
 
 use common::plan::TablePlan;
-use common::schema::{Engine, TableSchema};
+use common::schema::{Column, Engine, TableSchema};
 use connector_base::Result;
 use connector_base::api::table_alteration::SchemaAlteration;
 
@@ -23,6 +23,16 @@ fn needs_citext(table: &TablePlan) -> bool {
     let dialect = Engine::Postgres.dialect();
     let has_type = |table: &TableSchema| table.columns.iter().any(|it| dialect.folds_case(it));
     has_type(&table.target) && !has_type(&table.source)
+}
+
+/// Returns whether a table of another engine gets an enum type, unless its columns are cast.
+pub(crate) fn needs_enum_type(source: &TableSchema) -> bool {
+    let dialect = Engine::Postgres.dialect();
+    source.columns.iter().any(|column| {
+        let mapped = dialect.column(source, &[], column);
+        let mapped = mapped.map(|(canonical, name)| Column::new(&column.name, &name, canonical));
+        mapped.is_some_and(|mapped| dialect.create_type(&mapped).is_some())
+    })
 }
 
 /// Returns the idempotent statements that create what the table needs.

@@ -5,13 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use common::base::error_code::Code;
 use common::plan::preflight_result::Check;
-use common::schema::SchemaObject;
+use common::schema::{Engine, SchemaObject};
 use connector_base::Result;
 use connector_base::shared::preflight::check_result_builders::{format_name_list, with_fixes};
 
 use super::check_context::PostgresChecker;
 use crate::connection::quote::{ident, qualified, quote_literal};
 use crate::ddl::create_objects::{object_key, read_existing_objects};
+use crate::ddl::required_types;
 
 const CHECK_NAME: &str = "privileges";
 /// Name of the test table, which is created only in transactions that are rolled back.
@@ -90,8 +91,8 @@ async fn privilege_error(
     }
 }
 
-/// Returns the schemas in which the job creates tables, or the default schema if no tables are
-/// known.
+/// Returns the schemas in which the job creates tables and their types, or the default schema if no
+/// tables are known.
 async fn table_schemas(checker: &mut PostgresChecker<'_>) -> Result<BTreeSet<String>> {
     let (request, host) = (checker.request, checker.host);
     let mut filled = BTreeSet::new();
@@ -100,12 +101,18 @@ async fn table_schemas(checker: &mut PostgresChecker<'_>) -> Result<BTreeSet<Str
                    pg_catalog.pg_namespace n ON n.oid = c.relnamespace WHERE c.relkind IN ('r', 'p', 'f')";
         filled.extend(checker.query_rows(sql).await?);
     }
-    let names = request.tables.iter().map(|table| {
-        let schema = host.schema_of(table.schema.as_deref());
-        vec![schema.to_owned(), table.name.clone()]
-    });
-    let created = names.filter(|name| !filled.contains(name));
-    let mut schemas: BTreeSet<String> = created.map(|name| name[0].clone()).collect();
+    let other = request.other.as_ref();
+    let is_translated = other.is_some_and(|facts| facts.engine != Engine::Postgres);
+    let mut schemas = BTreeSet::new();
+    for table in &request.tables {
+        let schema = host.schema_of(table.schema.as_deref()).to_owned();
+        if !filled.contains(&vec![schema.clone(), table.name.clone()]) {
+            schemas.insert(schema);
+            if is_translated && required_types::needs_enum_type(table) {
+                schemas.insert(host.schema.clone());
+            }
+        }
+    }
     if request.tables.is_empty() {
         schemas.insert(host.schema.clone());
     }
