@@ -361,7 +361,7 @@ impl Coordinator {
         let mut applied = consensus.applied();
         let is_ended = |state: &State| {
             let job = state.job_named(name);
-            job.is_some_and(|(_, job)| job.phase.is_ended())
+            job.is_some_and(|(_, job)| job.phase().is_ended())
         };
         while !consensus.with_state(is_ended) {
             if applied.changed().await.is_err() {

@@ -439,14 +439,14 @@ fn job_samples(metric: Metric, state: &State) -> Samples {
     let mut samples = Samples::new();
     for (id, job) in newest_of_each_name(state) {
         let name = job.spec.name.clone();
-        let (total, committed) = (job.partitions().len() as u32, job.committed());
+        let (total, committed) = (job.units.partitions().len() as u32, job.units.committed());
         match metric {
             Metric::JobState => samples.extend(Phase::ALL.iter().map(|phase| {
                 let labels = vec![("job", name.clone()), ("state", phase.to_string())];
-                (labels, flag(job.phase == *phase))
+                (labels, flag(job.phase() == *phase))
             })),
             Metric::JobPaused => {
-                let is_paused = job.intent == Intent::Pause && !job.phase.is_ended();
+                let is_paused = job.intent == Intent::Pause && !job.phase().is_ended();
                 samples.push((vec![("job", name)], flag(is_paused)));
             }
             Metric::JobDifferences => {
@@ -467,7 +467,7 @@ fn job_samples(metric: Metric, state: &State) -> Samples {
                 samples.push((vec![("job", name)], ratio));
             }
             Metric::Partitions => {
-                let in_flight = job.in_flight();
+                let in_flight = job.units.in_flight();
                 let waiting = total - committed - in_flight.min(total - committed);
                 let counts = [
                     ("waiting", waiting),
@@ -480,7 +480,7 @@ fn job_samples(metric: Metric, state: &State) -> Samples {
                 }));
             }
             Metric::PartitionsRedone => {
-                samples.push((vec![("job", name)], job.redone as f64));
+                samples.push((vec![("job", name)], job.units.redone() as f64));
             }
             Metric::RowsCopied => add_table_samples(job, &mut samples, |totals| totals.digest.rows),
             Metric::BytesCopied => add_table_samples(job, &mut samples, |totals| totals.bytes),

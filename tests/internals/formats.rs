@@ -23,7 +23,7 @@ use common::schema::{CanonicalType, Catalog, StoredForm, TableSchema};
 use common::spec::group::GroupMember;
 use common::spec::job::{DroppedTablePolicy, JobPurpose, JobSpec, SpecProblem};
 use common::verify::TableRange;
-use control::state::{Applied, CutoverStep, EventKind, Phase, Rejected, State};
+use control::state::{Applied, CutoverStep, Ending, EventKind, Phase, Rejected, Stage, State};
 use control::status::{
     DifferingRangeStatus, JobStatus, JobsStatus, PeersStatus, QueueStatus, SpecStatus,
     TransactionsStatus, WorkersStatus,
@@ -44,6 +44,8 @@ fn serialized_formats_match_golden_files() {
         .json::<Side>("values/cutover_side")
         .json::<WriteBlockMethod>("values/write_block")
         .json::<Phase>("values/job_phase")
+        .json::<Stage>("values/job_stage")
+        .json::<Ending>("values/job_ending")
         .json::<CutoverStep>("values/cutover_step")
         .tagged::<CanonicalType>("values/column_type", "type")
         .tagged::<SplitSummary>("values/partitioning", "kind")

@@ -23,7 +23,8 @@ const UNDECIDED_GRACE_MS: u64 = 3_000;
 /// of the queue, so that they delay no others.
 pub(crate) fn queued_jobs(state: &State, view: &ClusterView) -> BTreeMap<JobId, Shortage> {
     let waiting = state.active_jobs().filter(|(id, job)| {
-        let is_throttled = job.phase > Phase::Creating && view.throttles.gate(state, *id).open == 0;
+        let is_throttled =
+            job.phase() > Phase::Creating && view.throttles.gate(state, *id).open == 0;
         job.has_assignable_work()
             && !is_throttled
             && !job.is_backing_off(view.now)

@@ -110,6 +110,7 @@ fn decide_attempt(
 fn downtime_exceeded_in_step(job: &Job, cutover: &CutoverAttempt, downtime_ms: u64) -> Failure {
     let mut failure = crate::state::downtime_exceeded(downtime_ms);
     let last = job
+        .units
         .tasks()
         .filter_map(|(_, task)| task.last_failure.as_ref());
     let why = last.last().map(|failure| format!(" ({failure})"));

@@ -11,8 +11,8 @@ use common::protocol::task::TaskKind;
 pub fn worker_directives(state: &State, worker: WorkerId) -> Vec<Directive> {
     let mut directives = Vec::new();
     for (job_id, job) in state.active_jobs() {
-        for (no, epoch) in job.partitions_of_worker(worker) {
-            let partition = job.partition(no).expect("indexed partitions exist");
+        for (no, epoch) in job.units.partitions_of_worker(worker) {
+            let partition = job.units.partition(no).expect("indexed partitions exist");
             let lease = Lease {
                 job: job_id,
                 unit: WorkUnit::Partition(no),
@@ -36,13 +36,18 @@ pub fn worker_directives(state: &State, worker: WorkerId) -> Vec<Directive> {
                 order,
             });
         }
-        for (no, epoch) in job.tasks_of_worker(worker) {
+        for (no, epoch) in job.units.tasks_of_worker(worker) {
             let lease = Lease {
                 job: job_id,
                 unit: WorkUnit::Task(no),
                 epoch,
             };
-            let mut task = job.task(no).expect("indexed tasks exist").kind.clone();
+            let mut task = job
+                .units
+                .task(no)
+                .expect("indexed tasks exist")
+                .kind
+                .clone();
             for member in task.members_mut() {
                 fill_in_parameters(member, state, job, worker);
             }
@@ -62,7 +67,7 @@ fn prepare_order(job: &Job, head: PartitionNo, decided: Option<Epoch>) -> WorkOr
         job.partition_spec(no)
             .expect("a leased partition has a plan")
     };
-    let specs: Vec<PartitionSpec> = job.group_of(head).into_iter().map(spec_of).collect();
+    let specs: Vec<PartitionSpec> = job.units.group_of(head).into_iter().map(spec_of).collect();
     match <[PartitionSpec; 1]>::try_from(specs) {
         Ok([spec]) => WorkOrder::Prepare { spec, decided },
         Err(specs) => WorkOrder::PrepareGroup { specs, decided },
@@ -100,8 +105,8 @@ fn fill_in_parameters(task: &mut TaskKind, state: &State, job: &Job, worker: Wor
 pub fn directive_summary(state: &State, worker: WorkerId) -> Vec<(Lease, bool)> {
     let mut outline = Vec::new();
     for (job_id, job) in state.active_jobs() {
-        for (no, epoch) in job.partitions_of_worker(worker) {
-            let partition = job.partition(no).expect("indexed partitions exist");
+        for (no, epoch) in job.units.partitions_of_worker(worker) {
+            let partition = job.units.partition(no).expect("indexed partitions exist");
             let lease = Lease {
                 job: job_id,
                 unit: WorkUnit::Partition(no),
@@ -112,7 +117,7 @@ pub fn directive_summary(state: &State, worker: WorkerId) -> Vec<(Lease, bool)> 
                 matches!(partition.stage, PartitionStage::Committing { .. }),
             ));
         }
-        for (no, epoch) in job.tasks_of_worker(worker) {
+        for (no, epoch) in job.units.tasks_of_worker(worker) {
             let lease = Lease {
                 job: job_id,
                 unit: WorkUnit::Task(no),

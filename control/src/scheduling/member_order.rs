@@ -16,7 +16,7 @@ use common::spec::job::FollowMode;
 /// Returns the member that must make progress before `job` may start a task.
 pub(super) fn awaited_member<'a>(state: &'a State, job: &Job) -> Option<&'a Job> {
     if job.spec.reload.is_some() && job.spec.is_merged() {
-        return member_with_earlier_reload(state, job).filter(|_| job.ending.is_none());
+        return member_with_earlier_reload(state, job).filter(|_| job.ending().is_none());
     }
     if job.spec.fills_shard() && job.leads_cutover() && lifts_source(job) {
         // The primary's write block keeps the source from issuing keys that another shard has used.
@@ -29,17 +29,17 @@ pub(super) fn awaited_member<'a>(state: &'a State, job: &Job) -> Option<&'a Job>
     let starts_together = || {
         job.spec.fills_shard() || (job.spec.follow == FollowMode::Live && job.spec.moves_server())
     };
-    if job.phase == Phase::Creating
+    if job.phase() == Phase::Creating
         && job.is_group_member()
-        && job.ending.is_none()
+        && job.ending().is_none()
         && starts_together()
     {
         let (_, primary) = *state.group_members(&job.group()?.name).first()?;
         return primary.plan.is_none().then_some(primary);
     }
-    let verifies = job.phase == Phase::Verifying && job.spec.verifies_placement();
+    let verifies = job.phase() == Phase::Verifying && job.spec.verifies_placement();
     let group = job.group().filter(|_| {
-        (job.spec.is_merged() || verifies) && job.is_group_member() && job.ending.is_none()
+        (job.spec.is_merged() || verifies) && job.is_group_member() && job.ending().is_none()
     })?;
     let index = |other: &Job| other.group().map_or(0, |it| it.index);
     let members = state.group_members(&group.name).into_iter();
@@ -75,11 +75,7 @@ fn member_with_earlier_reload<'a>(state: &'a State, reload: &Job) -> Option<&'a 
 
 /// Returns the job's phase, and whether it has applied its last change so that only DDL remains.
 fn stage(job: &Job) -> (Phase, bool) {
-    match job
-        .failed_in
-        .filter(|_| job.phase == Phase::Failed)
-        .unwrap_or(job.phase)
-    {
+    match job.effective_phase() {
         Phase::Indexing if job.is_resyncing() => (Phase::Copying, false),
         Phase::Following => (
             Phase::Following,
@@ -91,17 +87,17 @@ fn stage(job: &Job) -> (Phase, bool) {
 
 fn lifts_source(job: &Job) -> bool {
     let lift = CutoverOperation::Lift { side: Side::Source };
-    let mut tasks = job.waiting_tasks().chain(job.leased_tasks());
+    let mut tasks = job.units.waiting_tasks().chain(job.units.leased_tasks());
     tasks.any(|(_, task)| matches!(&task.kind, TaskKind::Cutover(step) if step.act == lift))
 }
 
 fn runs_ddl(job: &Job) -> bool {
-    job.leased_tasks().any(|(_, task)| is_ddl(&task.kind))
+    job.units.leased_tasks().any(|(_, task)| is_ddl(&task.kind))
 }
 
 /// A rollback's other tasks, which reopen the source and resume clients, never wait.
 fn awaits_ddl(job: &Job) -> bool {
-    let kinds = job.waiting_tasks().map(|(_, task)| &task.kind);
+    let kinds = job.units.waiting_tasks().map(|(_, task)| &task.kind);
     let mut kinds = kinds
         .filter(|kind| !kind.is_endless() && !kind.is_background())
         .peekable();

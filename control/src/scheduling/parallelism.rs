@@ -41,7 +41,7 @@ pub(crate) struct Parallelism {
 pub(super) fn connection_budget(view: &ClusterView, id: JobId, job: &Job) -> [u32; 2] {
     let [source, target] = view.throttles.connections.units(id);
     // A read in a snapshot's own session opens no connection.
-    let is_held = job.phase == Phase::Copying && free_snapshot_sessions(job).is_some();
+    let is_held = job.phase() == Phase::Copying && free_snapshot_sessions(job).is_some();
     [if is_held { u32::MAX } else { source }, target]
 }
 
@@ -103,16 +103,16 @@ fn unit_limits(
 
 impl Parallelism {
     pub(crate) fn of_job(state: &State, view: &ClusterView, id: JobId, job: &Job) -> Parallelism {
-        let is_copying = job.phase == Phase::Copying && job.ending.is_none();
+        let is_copying = job.phase() == Phase::Copying && job.ending().is_none();
         let waiting = if is_copying {
-            job.index.waiting.size() as u32
+            job.units.index().waiting.size() as u32
         } else {
             0
         };
-        let (mut running, partitions) = (job.in_flight(), job.in_flight() + waiting);
+        let (mut running, partitions) = (job.units.in_flight(), job.units.in_flight() + waiting);
         let (mut units, mut other_tasks, mut unaffected) = (partitions, 0, [0, 0]);
-        let leased = job.leased_tasks().map(|(_, task)| (&task.kind, 1));
-        let queued = job.waiting_tasks().map(|(_, task)| (&task.kind, 0));
+        let leased = job.units.leased_tasks().map(|(_, task)| (&task.kind, 1));
+        let queued = job.units.waiting_tasks().map(|(_, task)| (&task.kind, 0));
         for (kind, is_running) in leased.chain(queued.take(WAITING_TASKS_MAX)) {
             if throttle_class(kind) != ThrottleClass::AsWork {
                 other_tasks += u32::from(kind.takes_slot());
@@ -153,7 +153,7 @@ impl Parallelism {
 pub fn workers_desired(state: &State, view: &ClusterView) -> u32 {
     let slots_needed = |(id, job): (JobId, &Job)| {
         let parallelism = Parallelism::of_job(state, view, id, job);
-        if job.intent == Intent::Pause && job.ending.is_none() {
+        if job.intent == Intent::Pause && job.ending().is_none() {
             return parallelism.running;
         }
         // More workers cannot speed up a job that throttling slows down.

@@ -125,7 +125,7 @@ impl ClusterView {
 && self.observations().contains_key(&worker)
                     && !holders.keys().any(|holder| self.may_run(*holder, id))
             });
-            let tasks = job.tasks_of_worker(worker).filter(|_| is_stranded);
+            let tasks = job.units.tasks_of_worker(worker).filter(|_| is_stranded);
             commands.extend(tasks.map(|(no, epoch)| Command::Release {
                 lease: Lease {
                     job: id,
@@ -184,8 +184,8 @@ impl ClusterView {
 fn replaceable_holder(state: &State, lease: Lease) -> Option<WorkerId> {
     let job = state.job(lease.job)?;
     let task = match lease.unit {
-        WorkUnit::Partition(no) => return job.partition(no)?.stage.worker(),
-        WorkUnit::Task(no) => job.task(no)?,
+        WorkUnit::Partition(no) => return job.units.partition(no)?.stage.worker(),
+        WorkUnit::Task(no) => job.units.task(no)?,
     };
     match task.stage {
         TaskStage::Leased { worker } if task.kind.takes_slot() || task.kind.is_background() => {

@@ -47,14 +47,18 @@ impl ClusterView {
 
 fn observe_job(state: &State, view: &ClusterView, id: JobId, job: &Job) -> JobProgress {
     let (now, before) = (view.now, view.progress.get(&id));
-    let open_tasks = job.index.tasks.waiting.size() + job.leased_tasks().count();
-    let finished = (job.phase, job.committed(), job.tasks.len() - open_tasks);
+    let open_tasks = job.units.index().tasks.waiting.size() + job.units.leased_tasks().count();
+    let finished = (
+        job.phase(),
+        job.units.committed(),
+        job.units.task_list().len() - open_tasks,
+    );
     let mut has_progressed = is_idle(state, view, id, job);
     let limits = view.throttles.gate(state, id);
     let mut units = BTreeMap::new();
     let is_throttled = !limits.is_free() || !view.throttles.reasons(state, id).is_empty();
     let mut activity = BulkActivity {
-        phase: job.phase,
+        phase: job.phase(),
         slots: state.slots(),
         running: 0,
         measured: 0,
@@ -103,11 +107,13 @@ fn add_bulk_unit(
     let has_rate = match after.lease.unit {
         WorkUnit::Partition(_) => true,
         WorkUnit::Task(no) => {
-            if job.task(no).map(|task| throttle_class(&task.kind)) != Some(ThrottleClass::AsWork) {
+            if job.units.task(no).map(|task| throttle_class(&task.kind))
+                != Some(ThrottleClass::AsWork)
+            {
                 return;
             }
             // The verification that overlaps a copy has a rate of its own.
-            job.phase != Phase::Copying && after.bytes > 0
+            job.phase() != Phase::Copying && after.bytes > 0
         }
     };
     activity.running += 1;
@@ -120,13 +126,13 @@ fn add_bulk_unit(
 
 /// Returns whether the job has no work, or was paused by the user or by a scheduled window.
 pub(crate) fn is_idle(state: &State, view: &ClusterView, id: JobId, job: &Job) -> bool {
-    let has_work = job.in_flight() > 0
+    let has_work = job.units.in_flight() > 0
         || job.has_waiting_partitions()
-        || job.index.tasks.iter().next().is_some();
+        || job.units.index().tasks.iter().next().is_some();
     let reasons = view.throttles.reasons(state, id);
     let is_paused = job.intent == Intent::Pause || { reasons.iter() }
         .any(|reason| reason.reason == Kind::Window && reason.pauses);
-    job.phase.is_ended() || !has_work || (is_paused && job.ending.is_none())
+    job.phase().is_ended() || !has_work || (is_paused && job.ending().is_none())
 }
 
 /// Returns whether a work unit that has run for `age_ms` made progress between two reports.
@@ -143,10 +149,10 @@ fn is_advancing(
     let has_moved_rows = (before.rows, before.bytes) != (after.rows, after.bytes);
     let task = match after.lease.unit {
         WorkUnit::Partition(no) => {
-            let partition = job.partition(no);
+            let partition = job.units.partition(no);
             return has_moved_rows && partition.is_some_and(|found| is_new_work(found.attempts));
         }
-        WorkUnit::Task(no) => job.task(no),
+        WorkUnit::Task(no) => job.units.task(no),
     };
     let Some(task) = task else { return false };
     let is_new_work = is_new_work(task.attempts);

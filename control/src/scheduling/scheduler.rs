@@ -82,7 +82,7 @@ fn has_reserved_slot(state: &State, id: JobId, job: &Job) -> bool {
     job.spec.reverse.is_some()
         || (serves_cdc && fits())
         || job.awaits_admission()
-        || (state.holds_reservation(id) && (job.phase >= Phase::Following || fits()))
+        || (state.holds_reservation(id) && (job.phase() >= Phase::Following || fits()))
 }
 
 fn worker_health_commands(state: &State, view: &ClusterView) -> Vec<Command> {
@@ -135,7 +135,9 @@ struct JobScheduler<'a> {
 
 impl<'a> JobScheduler<'a> {
     fn new(state: &State, view: &'a ClusterView, id: JobId, job: &'a Job) -> Self {
-        let waiting_stream = job.next_waiting_task(None, |_, task| task.kind.is_endless());
+        let waiting_stream = job
+            .units
+            .next_waiting_task(None, |_, task| task.kind.is_endless());
         let urgency = if state.is_waited_for(id) {
             Urgency::Cutover
         } else if waiting_stream.is_some() {
@@ -143,7 +145,7 @@ impl<'a> JobScheduler<'a> {
         } else {
             Urgency::Bulk
         };
-        let tasks = job.leased_tasks().map(|(_, task)| &task.kind);
+        let tasks = job.units.leased_tasks().map(|(_, task)| &task.kind);
         let tasks = tasks.filter(|kind| kind.takes_slot() && !kind.is_endless());
         let gate = view.throttles.gate(state, id);
         JobScheduler {
@@ -154,7 +156,7 @@ impl<'a> JobScheduler<'a> {
             is_queued: false,
             capacity: JobCapacity::remaining(job, gate, connection_budget(view, id, job)),
             writers: WriterPolicy::for_job(job),
-            running: job.in_flight() + tasks.count() as u32,
+            running: job.units.in_flight() + tasks.count() as u32,
             has_reserved_slot: urgency == Urgency::Cutover || has_reserved_slot(state, id, job),
             connected_worker: state.connected_worker(id),
             last_task: None,
@@ -197,7 +199,7 @@ impl<'a> JobScheduler<'a> {
         // Without a slot, the bulk tasks, of which there may be thousands, are not visited.
         let mut has_slot = slots.find(self.id, self.may_overcommit()).is_some();
         loop {
-            let (rank, no, task) = job.next_waiting_task(self.last_task, |no, task| {
+            let (rank, no, task) = job.units.next_waiting_task(self.last_task, |no, task| {
                 (has_slot || throttle_class(&task.kind) != ThrottleClass::AsWork)
                     && (!self.is_queued || task.kind.is_background() || task.kind.is_endless())
                     && self.writers.allows(no, task)
@@ -313,7 +315,7 @@ struct JobCapacity {
 impl JobCapacity {
     fn remaining(job: &Job, throttle: SchedulingLimits, budget: [u32; 2]) -> JobCapacity {
         let parallel = job.spec.parallel;
-        let partitions = job.in_flight();
+        let partitions = job.units.in_flight();
         let mut capacity = JobCapacity {
             source: parallel.max_source_connections.unwrap_or(u32::MAX),
             target: parallel.max_target_connections.unwrap_or(u32::MAX),
@@ -323,7 +325,7 @@ impl JobCapacity {
             holders: job.snapshot_capacity(),
         };
         capacity.take_connections((partitions, partitions));
-        for (_, task) in job.leased_tasks() {
+        for (_, task) in job.units.leased_tasks() {
             capacity.take_connections(task.kind.connections());
             capacity.take_stream(&task.kind);
         }
@@ -402,12 +404,13 @@ impl WriterPolicy {
         // During a cutover's final sync, CDC keeps running but has nothing left to apply.
         let is_idle = |task: &Task| job.is_resyncing() && task.kind.is_endless();
         if job
+            .units
             .leased_tasks()
             .any(|(_, task)| writes(task) && !is_idle(task))
         {
             return WriterPolicy::SingleWriter(None);
         }
-        let first = job.next_waiting_task(None, |_, task| writes(task));
+        let first = job.units.next_waiting_task(None, |_, task| writes(task));
         WriterPolicy::SingleWriter(first.map(|(_, no, _)| no))
     }
 
@@ -440,18 +443,18 @@ impl<'a> PartitionQueue<'a> {
         let plan = job.plan.as_ref().filter(|_| is_copying);
         let writers = plan.map_or(0, |plan| plan.target.writers_max);
         let budget = limits.partitions_in_flight_max.min(writers);
-        let budget = budget.saturating_sub(job.in_flight());
+        let budget = budget.saturating_sub(job.units.in_flight());
         let budget = budget.min(capacity.source).min(capacity.target);
         let budget = budget.min(capacity.budget[0]).min(capacity.budget[1]);
-        let leased = job.index.by_worker.values().flatten();
+        let leased = job.units.index().by_worker.values().flatten();
         PartitionQueue {
-            unvisited: Box::new(job.index.waiting.iter()),
+            unvisited: Box::new(job.units.index().waiting.iter()),
             cut_off: VecDeque::new(),
-            next: PartitionNo(job.partitions().len() as u32),
+            next: PartitionNo(job.units.partitions().len() as u32),
             locked: leased
                 .filter_map(|no| single_writer_table(job, *no))
                 .collect(),
-            waiting: job.index.waiting.size() as u32,
+            waiting: job.units.index().waiting.size() as u32,
             budget: budget.min(capacity.streams).min(capacity.snapshot_reads()),
         }
     }
@@ -472,7 +475,7 @@ impl<'a> PartitionQueue<'a> {
 
 /// Returns whether a table that must be copied before the partition's table is incomplete.
 fn awaits_other_table(job: &Job, partition: PartitionNo) -> bool {
-    let table = job.plan.as_ref().zip(job.table_of(partition));
+    let table = job.plan.as_ref().zip(job.units.table_of(partition));
     let earlier = table.and_then(|(plan, no)| plan.strategy.copied_after.get(&no));
     earlier.into_iter().flatten().any(|no| {
         let totals = job.totals.get(no.0 as usize);
@@ -487,6 +490,7 @@ fn single_writer_table(job: &Job, partition: PartitionNo) -> Option<TableNo> {
         .plan
         .as_ref()
         .filter(|plan| plan.target.archive.is_none())?;
-    job.table_of(partition)
+    job.units
+        .table_of(partition)
         .filter(|table| plan.table(*table).target.is_hypertable())
 }

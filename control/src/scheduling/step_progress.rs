@@ -74,11 +74,12 @@ pub struct RunningStep {
 /// Returns the progress of each step of which the job is running a task.
 pub fn step_progress(id: JobId, job: &Job, view: Option<&ClusterView>) -> Vec<StepProgress> {
     let kinds = BTreeSet::from_iter(
-        job.leased_tasks()
+        job.units
+            .leased_tasks()
             .filter_map(|(_, task)| StepKind::from_task(task)),
     );
     // The copy of each further table adds tasks.
-    let is_total_known = job.in_flight() == 0 && !job.has_waiting_partitions();
+    let is_total_known = job.units.in_flight() == 0 && !job.has_waiting_partitions();
     let describe = |kind: StepKind| {
         let (mut step, done, total) = measure(id, job, view, kind);
         step.permille = step.permille.filter(|_| is_total_known);
@@ -137,7 +138,7 @@ fn idle_step(id: JobId, job: &Job, kind: StepKind) -> StepProgress {
     if !is_past {
         return measure(id, job, None, kind).0;
     }
-    let tasks = job.tasks().filter(|(_, task)| {
+    let tasks = job.units.tasks().filter(|(_, task)| {
         task.stage == TaskStage::Done && StepKind::from_task(task) == Some(kind)
     });
     finished_step(kind, tasks.count() as u32)
@@ -172,20 +173,21 @@ pub(super) fn observe_steps(
     let before = view
         .progress
         .get(&id)
-        .filter(|before| before.finished.0 == job.phase);
+        .filter(|before| before.finished.0 == job.phase());
     let Some(before) = before.filter(|_| job.intent == Intent::Run) else {
         return BTreeMap::new();
     };
     let mut steps = BTreeMap::new();
     for kind in job
+        .units
         .leased_tasks()
         .filter_map(|(_, task)| StepKind::from_task(task))
     {
         // A new leader needs the workers' reports to know what was done before its term.
         let is_reported = || {
-            job.index.tasks.by_worker.keys().all(|worker| {
+            job.units.index().tasks.by_worker.keys().all(|worker| {
                 view.observations().contains_key(worker)
-                    || job.tasks_of_worker(*worker).next().is_none()
+                    || job.units.tasks_of_worker(*worker).next().is_none()
             })
         };
         if let Some(known) = before.steps.get(kind.label()) {
@@ -204,8 +206,8 @@ pub(super) fn observe_steps(
 fn current_tasks(job: &Job, kind: StepKind) -> Vec<(TaskNo, &Task)> {
     let (mut tasks, mut has_open) = (Vec::new(), false);
     // The first index builds start during the copy and continue after the replay.
-    let spans_phases = kind == StepKind::Indexes && job.phase <= Phase::Indexing;
-    for (no, task) in job.tasks() {
+    let spans_phases = kind == StepKind::Indexes && job.phase() <= Phase::Indexing;
+    for (no, task) in job.units.tasks() {
         if StepKind::from_task(task) == Some(kind) {
             let is_open = matches!(
                 task.stage,
@@ -277,7 +279,7 @@ fn measure(
             });
         }
     }
-    if kind == StepKind::Indexes && job.phase == Phase::Copying {
+    if kind == StepKind::Indexes && job.phase() == Phase::Copying {
         // The tasks for the remaining indexes do not exist yet.
         let later = (0..job.totals.len() as u32).map(|no| TaskKind::Index { table: TableNo(no) });
         total += later.filter_map(|task| weights.rows(&task)).sum::<f64>();
@@ -330,6 +332,7 @@ impl<'a> TaskWeights<'a> {
             }
         }
         let early = job
+            .units
             .tasks()
             .filter(|(_, task)| task.stage != TaskStage::Dropped);
         for member in early.flat_map(|(_, task)| task.kind.members()) {

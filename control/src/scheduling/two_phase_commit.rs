@@ -15,17 +15,17 @@ use common::protocol::messages::{Ack, WorkUnitOutcome, WorkerReport};
 pub fn decide_commits_and_plans(state: &State, seed: u64) -> Vec<Command> {
     let mut commands = Vec::new();
     for (id, job) in state.active_jobs() {
-        if job.ending.is_some() {
+        if job.ending().is_some() {
             continue;
         }
-        if job.phase == Phase::Planning && job.intent == Intent::Run {
+        if job.phase() == Phase::Planning && job.intent == Intent::Run {
             commands.extend(plan_small_job(state, id, job, seed));
         }
-        for no in &job.index.prepared {
+        for no in &job.units.index().prepared {
             if commands.len() >= COMMANDS_PER_ENTRY_MAX {
                 return commands;
             }
-            let epoch = job.partitions()[no.0 as usize].epoch;
+            let epoch = job.units.partitions()[no.0 as usize].epoch;
             let decision = Decision::Commit;
             commands.push(Command::Decide {
                 job: id,
@@ -56,7 +56,7 @@ fn command_from_ack(state: &State, worker: WorkerId, ack: &Ack) -> Option<Comman
     let job = state.job(lease.job)?;
     match lease.unit {
         WorkUnit::Partition(no) => {
-            let partition = job.partition(no)?;
+            let partition = job.units.partition(no)?;
             if partition.epoch != lease.epoch || partition.stage.worker() != Some(worker) {
                 return None;
             }
@@ -83,7 +83,7 @@ fn command_from_ack(state: &State, worker: WorkerId, ack: &Ack) -> Option<Comman
             }
         }
         WorkUnit::Task(no) => {
-            let task = job.task(no)?;
+            let task = job.units.task(no)?;
             if task.epoch != lease.epoch || task.stage != (TaskStage::Leased { worker }) {
                 return None;
             }

@@ -78,9 +78,9 @@ impl<'a> WorkerSlots<'a> {
                 streams: 0,
             };
             for (_, job) in &jobs {
-                let held = job.index.by_worker.get(&worker);
+                let held = job.units.index().by_worker.get(&worker);
                 usage.units += held.map_or(0, |set| set.len() as u32);
-                for kind in job.tasks_in_slots(worker) {
+                for kind in job.units.tasks_in_slots(worker) {
                     usage.streams += u32::from(kind.is_endless());
                     usage.units += u32::from(!kind.is_endless());
                 }

@@ -43,11 +43,11 @@ impl Job {
 
     /// Returns whether the job is completed or cancelled, so that it can never run again.
     pub fn is_finished(&self) -> bool {
-        matches!(self.phase, Phase::Completed | Phase::Cancelled)
+        matches!(self.phase(), Phase::Completed | Phase::Cancelled)
     }
 
     fn is_finishing(&self) -> bool {
-        self.is_finished() || self.ending.is_some_and(|it| it != Ending::Failed)
+        self.is_finished() || self.ending().is_some_and(|it| it != Ending::Failed)
     }
 
     /// Returns whether the pattern matches a table that the job has planned or has seen created.
@@ -163,7 +163,7 @@ impl State {
         intent: Intent,
     ) -> Result<Applied, Rejected> {
         let members = self.remaining_members(self.primary_of(name)?, |job| {
-            job.is_finishing() || (intent == Intent::Pause && job.phase == Phase::Failed)
+            job.is_finishing() || (intent == Intent::Pause && job.phase() == Phase::Failed)
         });
         self.for_all_members(&members, |state, id| state.request_intent(id, intent))
     }
@@ -199,7 +199,7 @@ impl State {
     ) -> Result<Applied, Rejected> {
         let members = self.remaining_members(self.primary_of(name)?, |job| {
             let is_failed_adoption =
-                job.phase == Phase::Failed && job.plan.is_some() && job.spec.has_rows();
+                job.phase() == Phase::Failed && job.plan.is_some() && job.spec.has_rows();
             job.is_finishing() || (job.effective_phase() < Phase::Copying && !is_failed_adoption)
         });
         self.for_all_members(&members, |state, id| state.request_resync(id, overrides))
@@ -224,7 +224,7 @@ impl State {
             let mut owners = members.clone();
             owners.retain(|id| {
                 let stream = stream(id);
-                let can_add = stream.phase == Phase::Following && !stream.spec.has_fixed_tables();
+                let can_add = stream.phase() == Phase::Following && !stream.spec.has_fixed_tables();
                 self.jobs[id].knows_table(pattern)
                     || stream.knows_table(pattern)
                     || (is_new && can_add)
@@ -233,8 +233,11 @@ impl State {
                 owners.clone_from(&members);
             }
             // A member that is still copying cannot reload, and must not keep a failed one stopped.
-            if owners.iter().any(|id| self.jobs[id].phase == Phase::Failed) {
-                owners.retain(|id| self.jobs[id].phase >= Phase::Following);
+            if owners
+                .iter()
+                .any(|id| self.jobs[id].phase() == Phase::Failed)
+            {
+                owners.retain(|id| self.jobs[id].phase() >= Phase::Following);
             }
             for id in owners {
                 tables.entry(id).or_default().push(pattern.clone());
@@ -307,7 +310,7 @@ impl State {
         }
         let has_cancelled = known
             .iter()
-            .any(|id| self.jobs[id].phase == Phase::Cancelled);
+            .any(|id| self.jobs[id].phase() == Phase::Cancelled);
         for id in &known {
             check_regrouping(&self.jobs[id], &group, &members, has_cancelled)?;
         }
@@ -332,7 +335,7 @@ impl State {
         let mut listed = Vec::new();
         for ((mut uid, spec), label) in members.into_iter().zip(group.members.clone()) {
             if let Some(&id) = unlisted.get(&spec.name)
-                && self.jobs[&id].phase != Phase::Cancelled
+                && self.jobs[&id].phase() != Phase::Cancelled
             {
                 unlisted.remove(&spec.name);
                 listed.push((id, label));

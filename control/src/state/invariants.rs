@@ -69,11 +69,12 @@ impl State {
     /// leases.
     fn check_owners(&self, id: JobId, job: &Job, found: &mut Vec<Violation>) {
         let mut owners: Vec<_> = job
+            .units
             .partitions()
             .iter()
             .filter_map(|p| p.stage.worker())
             .collect();
-        owners.extend(job.tasks().filter_map(|(_, task)| match task.stage {
+        owners.extend(job.units.tasks().filter_map(|(_, task)| match task.stage {
             TaskStage::Leased { worker } => Some(worker),
             _ => None,
         }));
@@ -85,7 +86,7 @@ impl State {
                 ));
             }
         }
-        if job.phase.is_ended() && !owners.is_empty() {
+        if job.phase().is_ended() && !owners.is_empty() {
             found.push(violation(
                 "single_owner",
                 format!("{id} has ended and {owners:?} hold leases"),
@@ -97,11 +98,11 @@ impl State {
 /// Checks `no_commit_without_decision` and `decision_stable`: every transaction has an epoch that
 /// was issued, and an inherited commit decision is older than the current lease.
 fn check_transactions(id: JobId, job: &Job, found: &mut Vec<Violation>) {
-    for (no, partition) in (0u32..).zip(job.partitions()) {
+    for (no, partition) in (0u32..).zip(job.units.partitions()) {
         let txn = match &partition.stage {
             PartitionStage::Waiting => None,
             PartitionStage::Grouped { head, .. } => {
-                let stage = job.partition(*head).map(|head| &head.stage);
+                let stage = job.units.partition(*head).map(|head| &head.stage);
                 if matches!(
                     stage,
                     None | Some(PartitionStage::Committed { .. } | PartitionStage::Grouped { .. })
@@ -136,7 +137,7 @@ fn check_transactions(id: JobId, job: &Job, found: &mut Vec<Violation>) {
 fn check_counts(id: JobId, job: &Job, found: &mut Vec<Violation>) {
     let mut rebuilt = job.clone();
     rebuilt.reindex();
-    if rebuilt.index != job.index {
+    if rebuilt != *job {
         found.push(violation(
             "index",
             format!("{id}: the job's index does not match its partitions"),
@@ -145,9 +146,9 @@ fn check_counts(id: JobId, job: &Job, found: &mut Vec<Violation>) {
     let mut totals = vec![super::TableTotals::default(); job.totals.len()];
     for (no, partition) in (0u32..)
         .map(common::base::id::PartitionNo)
-        .zip(job.partitions())
+        .zip(job.units.partitions())
     {
-        let Some(table) = job.table_of(no) else {
+        let Some(table) = job.units.table_of(no) else {
             found.push(violation(
                 "no_lost_key",
                 format!("{id}/{no} belongs to no table of the plan"),
@@ -187,20 +188,22 @@ fn check_counts(id: JobId, job: &Job, found: &mut Vec<Violation>) {
 /// Checks that a job past the copy has all partitions committed, and that a completed job has no
 /// open task.
 fn check_phase(id: JobId, job: &Job, found: &mut Vec<Violation>) {
-    if job.phase.is_past_copying() && job.committed() as usize != job.partitions().len() {
+    if job.phase().is_past_copying()
+        && job.units.committed() as usize != job.units.partitions().len()
+    {
         found.push(violation(
             "exactly_once",
-            format!("{id} is {} with rows missing", job.phase),
+            format!("{id} is {} with rows missing", job.phase()),
         ));
     }
-    if job.phase == Phase::Completed {
-        let open = job.tasks().any(|(_, task)| {
+    if job.phase() == Phase::Completed {
+        let open = job.units.tasks().any(|(_, task)| {
             matches!(
                 task.stage,
                 TaskStage::Waiting { .. } | TaskStage::Leased { .. }
             )
         });
-        if open || job.ending.is_some() {
+        if open || job.ending().is_some() {
             found.push(violation(
                 "no_orphans",
                 format!("{id} is Completed with open tasks"),

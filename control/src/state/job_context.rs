@@ -14,7 +14,7 @@ impl State {
         let members = group
             .into_iter()
             .flat_map(|it| self.group_members(&it.name));
-        let starting = members.filter(|(_, it)| it.plan.is_none() || it.phase == Phase::Creating);
+        let starting = members.filter(|(_, it)| it.plan.is_none() || it.phase() == Phase::Creating);
         Vec::from_iter(starting.map(|(_, it)| (it.spec.source.clone(), it.spec.target.clone())))
     }
 
@@ -57,7 +57,7 @@ impl State {
     pub fn job_context(&self, job: &Job) -> JobContext {
         let opposite = self.jobs.values().filter(|other| {
             !matches!(
-                other.phase,
+                other.phase(),
                 Phase::CutOver | Phase::Completed | Phase::Cancelled
             ) && other.spec.is_opposite_of(&job.spec)
         });
@@ -66,7 +66,7 @@ impl State {
             .chain(&job.spec.opposite_job);
         let origin = job.source_origin(job.rewrite.is_automatic);
         let stream = job.stream.and_then(|id| self.job(id));
-        let tables = (0..job.totals.len() as u32).map(|no| job.planned_of(TableNo(no)));
+        let tables = (0..job.totals.len() as u32).map(|no| job.units.planned_of(TableNo(no)));
         JobContext {
             uid: job.uid.clone(),
             revision: job.revision,
@@ -79,7 +79,7 @@ impl State {
             plan: job.plan.as_deref().map(Plan::header),
             partitions: tables.map(|(first, end)| end - first).collect(),
             servers: job.expected_servers(),
-            committed_partitions: (job.committed() as usize == job.partitions().len())
+            committed_partitions: (job.units.committed() as usize == job.units.partitions().len())
                 .then(|| job.ledger_rows()),
             abandoned_children: job.abandoned_children.clone(),
             starting_members: self.starting_members(job),
@@ -108,7 +108,7 @@ impl State {
                 .plan
                 .iter()
                 .any(|plan| plan.strategy.inventory.has_excluded_tables()),
-            has_switched: job.phase == Phase::CutOver,
+            has_switched: job.phase() == Phase::CutOver,
             awaits_verification: job.awaits_verification(),
             row_horizons: job.row_horizons(),
             is_adopting: job.spec.adopt && !job.rewrite.has_adopted,

@@ -18,6 +18,7 @@ mod records;
 mod restore;
 mod staged_pages;
 mod table;
+mod units;
 mod verify;
 mod worker_membership;
 
@@ -30,19 +31,20 @@ pub use self::command::{
     Applied, Command, Entry, Intent, OperatorRequest, Rejected, SwitchRequest,
 };
 pub(crate) use self::copy::partition_split::PartitionExtent;
-pub use self::copy::partition_state::{DecidedTransaction, Partition, PartitionStage};
 pub use self::cutover::attempt::{CutoverAttempt, CutoverStep};
 pub use self::cutover::{downtime_exceeded, with_failback_remedy};
 pub use self::event::{Event, EventKind};
 pub use self::invariants::Violation;
 pub use self::job::ended_job_retention::RetiredJob;
 pub use self::job::outage::Outage;
-pub use self::job::phase::{Ending, Phase};
-pub use self::job::task_state::{Task, TaskStage};
+pub use self::job::phase::{Ending, Phase, Stage};
 pub use self::job::{CopyConsistency, Job, TableTotals};
 use self::staged_pages::StagedCatalog;
 pub use self::table::alterations::TableChangeCounts;
 pub use self::table::{TableState, TableStatus};
+pub use self::units::Units;
+pub use self::units::partition_state::{DecidedTransaction, Partition, PartitionStage};
+pub use self::units::task_state::{Task, TaskStage};
 pub use self::verify::repair_owner::RepairOwner;
 pub use self::worker_membership::Worker;
 use crate::record::{SharedMap, SharedVec};
@@ -204,7 +206,7 @@ impl State {
 
     /// Returns the jobs that have not ended.
     pub fn active_jobs(&self) -> impl Iterator<Item = (JobId, &Job)> {
-        self.jobs().filter(|(_, job)| !job.phase.is_ended())
+        self.jobs().filter(|(_, job)| !job.phase().is_ended())
     }
 
     pub fn job(&self, id: JobId) -> Option<&Job> {

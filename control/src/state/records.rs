@@ -8,7 +8,6 @@
 use std::sync::Arc;
 
 use common::access::AuditRecord;
-use common::base::id::{PartitionNo, TaskNo};
 use common::plan::pagination::CatalogPage;
 use common::plan::{Plan, TablePlan};
 use common::protocol::recovery_task::ResyncPart;
@@ -16,7 +15,7 @@ use common::schema::WriteCounters;
 use common::schema::inventory::Item;
 use common::verify::{DifferingRange, TableVerdict};
 
-use super::copy::partition_state::PartitionSplit;
+use super::units::partition_state::PartitionSplit;
 use super::{Event, Job, Partition, RetiredJob, State, TableTotals, Task, Worker};
 use crate::record::{Change, MergeError, Record, record_fields};
 
@@ -27,17 +26,17 @@ record_fields!(State {
 });
 
 record_fields!(Job {
-    whole: uid, spec, membership, declared_throttle, revision, phase, intent, ending,
-        failure, failed_in, failed_on, unfinished, submitted_at, phase_since, ended_at, catalog,
+    whole: uid, spec, membership, declared_throttle, revision, stage, intent, run,
+        submitted_at, phase_since, catalog,
         mark, source_proof, secured, followed, failover, changed_hosts,
         sync_queue, alterations, complete, apart, to_reload, not_reloaded,
         reloads_failed, authority, cutover, stream, left, waits, closely,
         unconfirmed, replay_worker, changed, servers, dropped_foreign_keys,
-        dropped, unmoved, throttled, notified, outage, redone, restored, cutover_evidence,
+        dropped, unmoved, throttled, notified, outage, restored, cutover_evidence,
         abandoned_children;
-    nested: plan, early, totals, verdicts, nulls, differing, cuts, partitions, tasks, snapshot,
+    nested: plan, early, totals, verdicts, nulls, differing, units, snapshot,
         resync, tables, rewrite, comparison_splits, noted, late_items;
-    derived: index;
+    derived: stored_differences;
 });
 
 record_fields!(Plan {
@@ -93,34 +92,14 @@ impl Job {
         let Some(old) = old.filter(|old| self.extends_layout_of(old)) else {
             return self.reindex();
         };
-        for cut in &self.cuts[old.cuts.len()..] {
-            cut.apply(&mut self.index.layout);
-        }
-        for no in self.partitions.unshared(&old.partitions, 0) {
-            let (new, old) = (&self.partitions[no], old.partitions.get(no));
-            let no = PartitionNo(no as u32);
-            if old != Some(new) {
-                old.inspect(|old| self.index.update_partition(no, old, false));
-                self.index.update_partition(no, new, true);
-            }
-        }
-        for no in self.tasks.unshared(&old.tasks, 0) {
-            let (new, old) = (&self.tasks[no], old.tasks.get(no));
-            let no = TaskNo(no as u32);
-            if old != Some(new) {
-                old.inspect(|old| self.index.update_task(no, old, false));
-                self.index.update_task(no, new, true);
-            }
-        }
-        self.index.stored_differences = self.count_stored_differences();
+        self.units.update_index(&old.units);
+        self.stored_differences = self.count_stored_differences();
     }
 
     /// Returns whether the job has the plan of `old`, and has at most gained splits and work units.
     fn extends_layout_of(&self, old: &Job) -> bool {
         matches!((&self.plan, &old.plan), (Some(new), Some(old)) if Arc::ptr_eq(new, old))
             && self.spec.copies() == old.spec.copies()
-            && self.cuts.starts_with(&old.cuts)
-            && self.partitions.len() >= old.partitions.len()
-            && self.tasks.len() >= old.tasks.len()
+            && self.units.extends(&old.units)
     }
 }

@@ -6,12 +6,12 @@
 
 use std::collections::BTreeSet;
 
+use super::job::run::{Outcome, Run, StopCause};
 use super::job::{CutoverEvidence, RestoreStage};
-use super::{
-    Applied, Ending, EventKind, Intent, Job, PartitionStage, Phase, Rejected, State, TaskStage,
-};
+use super::{Applied, EventKind, Intent, Job, PartitionStage, Phase, Rejected, State};
+use crate::state::Stage;
 use common::base::error_code::{Code, Failure};
-use common::base::id::{JobId, Millis, PartitionNo, TaskNo};
+use common::base::id::{JobId, Millis, TaskNo};
 use common::cdc::FollowMode;
 use common::cutover::Side;
 use common::protocol::job_records::{CommittedPartition, JobRecords};
@@ -53,7 +53,7 @@ impl State {
         }
         let unfinished = self
             .jobs()
-            .filter(|(_, job)| !matches!(job.phase, Phase::Completed | Phase::Cancelled));
+            .filter(|(_, job)| !matches!(job.phase(), Phase::Completed | Phase::Cancelled));
         let unfinished: Vec<_> = unfinished
             .map(|(id, job)| (id, self.obstacle(job)))
             .collect();
@@ -73,7 +73,7 @@ impl State {
         }
         let reloads = self.jobs().filter(|(_, job)| {
             job.spec.reload.as_ref().is_some_and(|it| it.of == id)
-                && !matches!(job.phase, Phase::Completed | Phase::Cancelled)
+                && !matches!(job.phase(), Phase::Completed | Phase::Cancelled)
         });
         let mut numbers = Vec::from_iter(reloads.map(|(reload, _)| reload.0..reload.0 + 1));
         let (first, end) = (last_saved + 1, self.next_job + 1);
@@ -86,7 +86,6 @@ impl State {
     /// Returns why a restored job cannot continue, whatever the databases record.
     fn obstacle(&self, job: &Job) -> Option<String> {
         let parent = job.parent().and_then(|parent| self.job(parent));
-        let phase = job.failed_in.unwrap_or(job.phase);
         let why = if job.is_cutting_over() || parent.is_some_and(Job::is_cutting_over) {
             "a cutover was in progress when the snapshot was saved"
         } else if job.restored == Some(RestoreStage::Outdated) {
@@ -96,7 +95,7 @@ impl State {
             || job.spec.target.is_archive()
         {
             "a verification, repair, reload or backup cannot continue from a snapshot"
-        } else if phase <= Phase::Creating {
+        } else if job.stage <= Stage::Creating {
             "the snapshot was saved before the copy began"
         } else {
             return None;
@@ -109,13 +108,8 @@ impl State {
         let now = self.now;
         let job = self.jobs.get_mut(&id).expect("the job was just listed");
         job.drop_tasks();
-        job.revoke_partitions(now);
+        job.units.revoke_partitions(now);
         job.cutover.take_if(|cutover| !cutover.step.is_over());
-        job.unfinished = job
-            .ending
-            .take()
-            .filter(|ending| *ending != Ending::Failed)
-            .or(job.unfinished);
         job.intent = Intent::Pause;
         job.cutover_evidence = CutoverEvidence::default();
         match obstacle {
@@ -140,15 +134,15 @@ impl State {
         let conflict = obstacle.or_else(|| job.conflict_with(records));
         let has_unknown_cdc = job.has_unknown_cdc_task(records);
         job.drop_tasks();
-        job.ending = None;
-        job.skip_used_numbers(records);
+        // All later epochs and task numbers must exceed those that the lost cluster issued.
+        job.units
+            .skip_numbers(records.last_epoch, records.last_task, SAFETY_GAP);
         if let Some(why) = conflict {
             job.cutover_evidence.observed_side = job.side_shown_by(records);
             return self
                 .retire_outdated_job(id, &format!("{why}; {}", describe_write_blocks(records)));
         }
         job.adopt_commits(&records.ledger);
-        job.failed_in = Some(job.phase);
         // Tables may have been left out of replication since, which only a new verification shows.
         while let Some(proof) = self.last_full_verification(id).filter(|_| has_unknown_cdc) {
             let uid = proof.uid.clone();
@@ -164,11 +158,14 @@ impl State {
             .expect("the caller checked that the job exists");
         let failure = Failure::new(Code::StateOutdated, why);
         job.restored = Some(RestoreStage::Outdated);
-        job.failure = Some(failure.clone());
-        job.failed_in.get_or_insert(job.phase);
-        (job.unfinished, job.intent) = (None, Intent::Run);
+        job.intent = Intent::Run;
+        let cause = StopCause {
+            failure: failure.clone(),
+            table: None,
+        };
         self.log(Some(id), EventKind::JobFailed { failure });
-        self.enter_phase(id, Phase::Failed);
+        let unfinished = None;
+        self.record_end(id, Outcome::Failed { cause, unfinished });
     }
 }
 
@@ -199,21 +196,25 @@ impl Job {
             [Some(true), Some(false) | None] | [None, Some(false)] => Some(Side::Target),
             [Some(false) | None, Some(true)] => Some(Side::Source),
             // Completion can remove both write blocks, but it also removes the fence.
-            [None, None] if records.has_fence && self.phase != Phase::CutOver => Some(Side::Source),
+            [None, None] if records.has_fence && self.phase() != Phase::CutOver => {
+                Some(Side::Source)
+            }
             _ => None,
         }
     }
 
-    /// Adds the reconcile task. It runs while the job counts as failing, which holds back all other work.
+    /// Adds the reconcile task, which holds back all other work.
     pub(super) fn begin_reconciliation(&mut self) {
-        self.phase = self.failed_in.take().unwrap_or(self.phase);
-        (self.ending, self.ended_at) = (Some(Ending::Failed), None);
-        self.add_task(TaskKind::Reconcile);
+        self.run = Run::Reconciling {
+            cause: self.run.cause().cloned(),
+            unfinished: self.run.unfinished(),
+        };
+        self.units.add_task(TaskKind::Reconcile);
     }
 
     /// Rejects a request that would make a restored job act on unchecked or outdated state.
     pub(super) fn check_restored_intent(&self, intent: Intent) -> Result<(), Rejected> {
-        match (&self.restored, intent, &self.failure) {
+        match (&self.restored, intent, self.failure()) {
             (Some(RestoreStage::Unchecked { .. }), Intent::Cancel, _) => Err(Rejected::WrongState(
                 "the restored job has not been compared with its databases yet; start a worker, and resume the job if \
                  it has failed"
@@ -234,7 +235,8 @@ impl Job {
 
     fn has_unknown_cdc_task(&self, records: &JobRecords) -> bool {
         let is_known = |no: TaskNo| {
-            self.task(no)
+            self.units
+                .task(no)
                 .is_some_and(|task| task.kind != TaskKind::Reconcile)
         };
         records.cdc_task.is_some_and(|no| !is_known(no))
@@ -244,14 +246,14 @@ impl Job {
     fn conflict_with(&self, records: &JobRecords) -> Option<String> {
         let why = if !self.matches_write_blocks(records) {
             "a cutover or failback began after the snapshot was saved"
-        } else if self.phase == Phase::CutOver {
+        } else if self.phase() == Phase::CutOver {
             // Only the reverse replication job moves rows, and it is reconciled separately.
             return None;
         } else if !records.has_fence {
             "the job was completed or cancelled after the snapshot was saved"
         } else if records
             .last_partition
-            .is_some_and(|no| self.partition(no).is_none())
+            .is_some_and(|no| self.units.partition(no).is_none())
         {
             "partitions were split after the snapshot was saved"
         } else if !self.is_in_ledger(&records.ledger) {
@@ -271,7 +273,7 @@ impl Job {
     }
 
     fn matches_write_blocks(&self, records: &JobRecords) -> bool {
-        if self.phase != Phase::CutOver {
+        if self.phase() != Phase::CutOver {
             return records.write_blocks.is_empty();
         }
         let inactive = self.authority.other();
@@ -292,7 +294,7 @@ impl Job {
             .map(|row| (row.partition.0, row.epoch))
             .collect();
         (0u32..)
-            .zip(&self.partitions)
+            .zip(self.units.partitions())
             .all(|(no, partition)| match partition.stage {
                 PartitionStage::Committed { txn, .. } => rows.contains(&(no, txn)),
                 _ => true,
@@ -301,7 +303,7 @@ impl Job {
 
     /// Returns whether the job has recorded or decided the commit of this ledger row.
     fn expects_commit(&self, row: &CommittedPartition) -> bool {
-        match self.partitions[row.partition.0 as usize].stage {
+        match self.units[row.partition].stage {
             PartitionStage::Committed { .. } => true,
             PartitionStage::Committing { decided, .. } => decided.txn == row.epoch,
             PartitionStage::Grouped { head, .. } => self.expects_commit(&CommittedPartition {
@@ -322,11 +324,11 @@ impl Job {
     /// Records the commits that the job did not expect.
     fn adopt_commits(&mut self, ledger: &[CommittedPartition]) {
         let is_new = |row: &&CommittedPartition| {
-            self.partition(row.partition).is_some() && !self.expects_commit(row)
+            self.units.partition(row.partition).is_some() && !self.expects_commit(row)
         };
         for row in ledger.iter().filter(is_new).collect::<Vec<_>>() {
             let (no, loaded) = (row.partition, row.loaded);
-            self.set_partition_stage(
+            self.units.set_partition_stage(
                 no,
                 PartitionStage::Committed {
                     txn: row.epoch,
@@ -334,41 +336,13 @@ impl Job {
                 },
                 Millis(0),
             );
-            let table = self.table_of(no).expect("partitions have a table");
+            let table = self.units.table_of(no).expect("partitions have a table");
             let totals = &mut self.totals[table.0 as usize];
             totals.committed += 1;
             totals.bytes += loaded.bytes;
             totals.digest += loaded.digest;
             // Without write counters, the job reads the source again and compares the digests.
             self.mark = None;
-        }
-    }
-
-    /// Makes all later epochs and task numbers exceed those that the lost cluster issued.
-    fn skip_used_numbers(&mut self, records: &JobRecords) {
-        for no in (0..self.partitions.len() as u32).map(PartitionNo) {
-            let partition = &mut self.partitions[no.0 as usize];
-            // The members of a group use the epoch of its head.
-            if !matches!(
-                partition.stage,
-                PartitionStage::Committed { .. } | PartitionStage::Grouped { .. }
-            ) {
-                partition.epoch = Epoch(
-                    partition
-                        .epoch
-                        .max(records.last_epoch)
-                        .0
-                        .saturating_add(SAFETY_GAP),
-                );
-            }
-        }
-        let used = records
-            .last_task
-            .map_or(0, |no| no.0 as usize + 1)
-            .max(self.tasks.len());
-        while self.tasks.len() < used + SAFETY_GAP as usize {
-            self.add_task(TaskKind::Reconcile);
-            self.set_task_stage(TaskNo(self.tasks.len() as u32 - 1), TaskStage::Dropped);
         }
     }
 }

@@ -36,7 +36,9 @@ impl State {
         index: u32,
         page: CatalogPage,
     ) -> Result<Applied, Rejected> {
-        let phase = self.check_task_lease(owner)?.phase;
+        let job = self.job_mut(owner.job)?;
+        job.units.check_lease(owner)?;
+        let phase = job.phase();
         if phase != Phase::Checking {
             return Err(Rejected::WrongState(format!("the job is {phase}")));
         }
@@ -67,7 +69,7 @@ impl State {
         let job = self.job(id)?;
         check_job_running(job, Phase::Planning).ok()?;
         // Every inspection adds a task.
-        Some(job.tasks.len())
+        Some(job.units.task_list().len())
     }
 
     /// Returns the pages that complete [`Job::catalog`]. A small catalog has none.
@@ -92,8 +94,8 @@ fn needs_catalog_of(job: &Job, lease: Lease) -> bool {
     let WorkUnit::Task(no) = lease.unit else {
         return false;
     };
-    let task = job.task(no).filter(|task| task.epoch == lease.epoch);
-    match job.phase {
+    let task = job.units.task(no).filter(|task| task.epoch == lease.epoch);
+    match job.phase() {
         Phase::Checking => task.is_some_and(|task| matches!(task.stage, TaskStage::Leased { .. })),
         phase => phase == Phase::Planning,
     }

@@ -101,11 +101,15 @@ impl State {
             .plan
             .as_ref()
             .is_some_and(|plan| plan.target.durable_prepare);
-        let held: Vec<PartitionNo> = job.partitions_of_worker(worker).map(|(no, _)| no).collect();
+        let held: Vec<PartitionNo> = job
+            .units
+            .partitions_of_worker(worker)
+            .map(|(no, _)| no)
+            .collect();
         for no in &held {
-            match job.partitions[no.0 as usize].stage.clone() {
+            match job.units[*no].stage.clone() {
                 PartitionStage::Prepared { loaded, .. } if durable => {
-                    job.set_partition_stage(
+                    job.units.set_partition_stage(
                         *no,
                         PartitionStage::Prepared {
                             worker: None,
@@ -116,12 +120,17 @@ impl State {
                 }
                 // Reassign started partitions first: their transactions may hold locks on the
                 // target until a new owner resolves them.
-                _ => job.unassign_partition(*no, Millis(0)),
+                _ => job.units.unassign_partition(*no, Millis(0)),
             }
         }
-        let tasks: Vec<TaskNo> = job.tasks_of_worker(worker).map(|(no, _)| no).collect();
+        let tasks: Vec<TaskNo> = job
+            .units
+            .tasks_of_worker(worker)
+            .map(|(no, _)| no)
+            .collect();
         for no in &tasks {
-            job.set_task_stage(*no, TaskStage::Waiting { not_before: now });
+            job.units
+                .set_task_stage(*no, TaskStage::Waiting { not_before: now });
         }
         (held.len() + tasks.len()) as u32
     }

@@ -57,7 +57,7 @@ pub(crate) fn describe_blockers(
     job: &Job,
     view: Option<&ClusterView>,
 ) -> Option<String> {
-    if job.phase.is_ended() {
+    if job.phase().is_ended() {
         return None;
     }
     if let Some(worker) = view.and_then(|view| view.placement_wait(id)) {
@@ -70,7 +70,7 @@ pub(crate) fn describe_blockers(
         return Some(outage);
     }
     // Retries of the CDC task are reported as the job's bottleneck instead.
-    let again = job.tasks().find_map(|(_, task)| match &task.stage {
+    let again = job.units.tasks().find_map(|(_, task)| match &task.stage {
         TaskStage::Waiting { .. } if !matches!(task.kind, TaskKind::Follow { .. }) => {
             task.last_failure.as_ref()
         }
@@ -88,7 +88,7 @@ pub(crate) fn describe_bottleneck(
     state: &State,
     view: Option<&ClusterView>,
 ) -> Option<String> {
-    if job.phase.is_ended() {
+    if job.phase().is_ended() {
         return None;
     }
     if state.slots() == 0 {
@@ -174,7 +174,7 @@ fn describe_waits(job: &Job, follow: Option<&FollowStatus>, busy: &WaitTimes) ->
     let total = busy.source_ms + busy.target_ms + busy.decision_ms;
     // A job that is in sync is only waiting for new changes, which is not a bottleneck.
     let idle = follow.is_some_and(|follow| follow.in_sync);
-    if !matches!(job.phase, Phase::Copying | Phase::Following) || total == 0 || idle {
+    if !matches!(job.phase(), Phase::Copying | Phase::Following) || total == 0 || idle {
         return None;
     }
     let all = [

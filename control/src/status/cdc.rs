@@ -100,7 +100,7 @@ impl FollowStatus {
 /// Estimates the lag of a job in the phase Following that reports none, as the time since its target
 /// was last known to be current. A leader that never saw a report counts from when CDC stopped.
 pub fn estimated_lag_ms(id: JobId, job: &Job, view: &ClusterView) -> Option<u64> {
-    if job.phase != Phase::Following || job.is_resyncing() {
+    if job.phase() != Phase::Following || job.is_resyncing() {
         return None;
     }
     let stopped_at = match unfinished_cdc_task(job).map(|(_, task)| &task.stage) {
@@ -194,7 +194,7 @@ pub(super) fn awaited_ddl(id: JobId, job: &Job, view: &ClusterView) -> Option<St
 
 /// Returns the job's unfinished CDC task.
 pub(super) fn unfinished_cdc_task(job: &Job) -> Option<(common::base::id::TaskNo, &Task)> {
-    job.tasks().find(|(_, task)| {
+    job.units.tasks().find(|(_, task)| {
         let open = !matches!(task.stage, TaskStage::Done | TaskStage::Dropped);
         open && matches!(task.kind, TaskKind::Follow { .. })
     })
@@ -203,7 +203,7 @@ pub(super) fn unfinished_cdc_task(job: &Job) -> Option<(common::base::id::TaskNo
 /// Returns the lease of the task that reads or watches the change log.
 fn running_lease(id: JobId, job: &Job) -> Option<Lease> {
     let no = { unfinished_cdc_task(job).map(|(no, _)| no) }.or_else(|| job.log_retention_task())?;
-    let task = job.task(no)?;
+    let task = job.units.task(no)?;
     let held = matches!(task.stage, TaskStage::Leased { .. });
     held.then_some(Lease {
         job: id,
@@ -233,7 +233,7 @@ fn cdc_stage(job: &Job) -> FollowStage {
         (Some(CdcStopPoint::Open | CdcStopPoint::BeforeCutover), _) => FollowStage::Following,
         (Some(CdcStopPoint::Now), _) => FollowStage::Finishing,
         (None, None) => FollowStage::Securing,
-        (None, Some(_)) if job.phase <= Phase::Copying => FollowStage::Secured,
+        (None, Some(_)) if job.phase() <= Phase::Copying => FollowStage::Secured,
         (None, Some(_)) => FollowStage::Standing,
     }
 }
@@ -396,14 +396,14 @@ pub(super) fn cdc_bottleneck(
     (id, job): (JobId, &Job),
     follow: Option<&FollowStatus>,
 ) -> Option<String> {
-    let follow = follow.filter(|_| !job.phase.is_ended())?;
+    let follow = follow.filter(|_| !job.phase().is_ended())?;
     if let Some((_, task)) = unfinished_cdc_task(job)
         && let (TaskStage::Waiting { .. }, Some(failure)) = (&task.stage, &task.last_failure)
     {
         return Some(format!("replication failed and will be retried: {failure}"));
     }
     // Without a running task, the cause is elsewhere, such as a missing worker.
-    let is_running = job.phase == Phase::Following && follow.lag_bytes.is_some();
+    let is_running = job.phase() == Phase::Following && follow.lag_bytes.is_some();
     if follow.warning.is_none() && is_running && !follow.in_sync {
         return state.describe_unsynced_tables(id);
     }

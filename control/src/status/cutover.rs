@@ -152,9 +152,9 @@ fn retried_failure(
     }
     // Of the running tasks, consider only cutover steps: the CDC task's last failure may be long
     // past.
-    let steps = job.leased_tasks();
+    let steps = job.units.leased_tasks();
     let steps = steps.filter(|(_, task)| matches!(task.kind, TaskKind::Cutover(_)));
-    let mut tasks = job.waiting_tasks().chain(steps);
+    let mut tasks = job.units.waiting_tasks().chain(steps);
     let mut failure = tasks.find_map(|(_, task)| task.last_failure.clone())?;
     let (to, back) = (cutover.to, cutover.to.other());
     let verb = back.switch_command();
@@ -193,14 +193,14 @@ fn reverse_status(
     job: &Job,
     view: Option<&ClusterView>,
 ) -> Option<ReverseStatus> {
-    if job.phase != Phase::CutOver {
+    if job.phase() != Phase::CutOver {
         return None;
     }
     let (stream, reverse) = state.stream_of(id)?;
     // A failed job enters the Failed phase only after its open transactions are resolved.
-    let fails = reverse.ending == Some(Ending::Failed);
-    let closed = fails || matches!(reverse.phase, Phase::Failed | Phase::Cancelled);
-    let mut failure = reverse.failure.clone();
+    let fails = reverse.ending() == Some(Ending::Failed);
+    let closed = fails || matches!(reverse.phase(), Phase::Failed | Phase::Cancelled);
+    let mut failure = reverse.failure().cloned();
     if let Some(failure) = failure.as_mut().filter(|_| job.authority == Side::Target) {
         failure.what.push_str(&format!(
             " (in reverse replication, the source is {} and the target is {})",
@@ -223,10 +223,10 @@ fn reverse_status(
     );
     Some(ReverseStatus {
         job: reverse.spec.name.clone(),
-        phase: reverse.phase,
+        phase: reverse.phase(),
         feeds: job.authority.other(),
         lag_ms,
-        closed_since_ms: closed.then(|| reverse.ended_at.unwrap_or(state.now())),
+        closed_since_ms: closed.then(|| reverse.ended_at().unwrap_or(state.now())),
         failure,
         warnings,
     })
@@ -262,7 +262,7 @@ pub fn is_reverse_replication_stopped(state: &State, id: JobId, job: &Job) -> Op
 
 fn reverse_warnings(job: &Job, reverse: &Job, is_stopped: bool) -> Vec<String> {
     let (name, active) = (&job.spec.name, job.authority);
-    let is_released = reverse.phase == Phase::Cancelled || reverse.is_lost_reverse_replication();
+    let is_released = reverse.phase() == Phase::Cancelled || reverse.is_lost_reverse_replication();
     let retains = (is_stopped && !is_released) || reverse.intent == Intent::Pause;
     let retained = reverse
         .spec

@@ -327,12 +327,12 @@ pub fn jobs_status(state: &State) -> JobsStatus {
     let line = |(id, job): (JobId, &Job)| JobListEntry {
         job: job.spec.name.clone(),
         id,
-        phase: job.phase,
+        phase: job.phase(),
         intent: job.intent,
         source: job.spec.source.url.clone(),
         target: job.spec.target.url.clone(),
         submitted_at_ms: job.submitted_at,
-        ended_at_ms: job.ended_at,
+        ended_at_ms: job.ended_at(),
         partitions: partition_counts(job),
         rows_copied: job.totals.iter().map(|totals| totals.digest.rows).sum(),
         rows_estimated: job.plan.as_ref().map_or(0, |plan| {
@@ -359,8 +359,9 @@ pub fn workers_status(state: &State, view: Option<&ClusterView>) -> WorkersStatu
             Some(WorkerHealth::Lost) => "lost",
             None => "unknown",
         };
-        let held =
-            |job: &Job| job.partitions_of_worker(id).count() + job.tasks_in_slots(id).count();
+        let held = |job: &Job| {
+            job.units.partitions_of_worker(id).count() + job.units.tasks_in_slots(id).count()
+        };
         WorkerStatus {
             id,
             name: worker.hello.name.clone(),
@@ -384,7 +385,7 @@ pub fn workers_status(state: &State, view: Option<&ClusterView>) -> WorkersStatu
 pub fn transactions_status(state: &State) -> TransactionsStatus {
     let mut transactions = Vec::new();
     for (_, job) in state.active_jobs() {
-        for (no, partition) in (0u32..).map(PartitionNo).zip(job.partitions()) {
+        for (no, partition) in (0u32..).map(PartitionNo).zip(job.units.partitions()) {
             let (epoch, state, loaded) = match &partition.stage {
                 PartitionStage::Prepared { loaded, .. } => (partition.epoch, "prepared", loaded),
                 PartitionStage::Committing { decided, .. } => {
@@ -421,18 +422,22 @@ pub fn transactions_status(state: &State) -> TransactionsStatus {
 
 fn partition_counts(job: &Job) -> PartitionCounts {
     PartitionCounts {
-        total: job.partitions().len() as u32,
-        in_flight: job.in_flight(),
-        committed: job.committed(),
-        redone: job.redone,
+        total: job.units.partitions().len() as u32,
+        in_flight: job.units.in_flight(),
+        committed: job.units.committed(),
+        redone: job.units.redone(),
     }
 }
 
 fn task_counts(job: &Job) -> TaskCounts {
-    let done = job.tasks().filter(|(_, t)| t.stage == TaskStage::Done);
+    let done = job
+        .units
+        .tasks()
+        .filter(|(_, t)| t.stage == TaskStage::Done);
     TaskCounts {
         // A restore fills unused task numbers with dropped reconcile tasks.
         total: job
+            .units
             .tasks()
             .filter(|(_, t)| t.kind != common::protocol::task::TaskKind::Reconcile)
             .filter(|(_, t)| !t.kind.is_background())
@@ -454,10 +459,8 @@ pub fn job_status(state: &State, id: JobId, job: &Job, view: Option<&ClusterView
         busy.target_ms += progress.busy.target_ms;
         busy.decision_ms += progress.busy.decision_ms;
         if let WorkUnit::Partition(no) = lease.unit
-            && job
-                .partition(no)
-                .is_some_and(|p| p.epoch == lease.epoch && p.stage.worker().is_some())
-            && let Some(table) = job.table_of(no)
+            && job.units.check_lease(*lease).is_ok()
+            && let Some(table) = job.units.table_of(no)
         {
             tables[table.0 as usize].rows_in_flight += progress.rows;
         }
@@ -472,13 +475,13 @@ pub fn job_status(state: &State, id: JobId, job: &Job, view: Option<&ClusterView
         job: job.spec.name.clone(),
         id,
         uid: job.uid.to_string(),
-        phase: job.phase,
+        phase: job.phase(),
         intent: job.intent,
         source: job.spec.source.url.clone(),
         target: job.spec.target.url.clone(),
         submitted_at_ms: job.submitted_at,
         phase_since_ms: job.phase_since,
-        ended_at_ms: job.ended_at,
+        ended_at_ms: job.ended_at(),
         now_ms: now,
         partitions: partition_counts(job),
         tasks: task_counts(job),
@@ -487,7 +490,7 @@ pub fn job_status(state: &State, id: JobId, job: &Job, view: Option<&ClusterView
         rows_in_flight: sum(|t| t.rows_in_flight),
         rows_estimated: sum(|t| t.rows_estimated),
         bytes_estimated: sum(|t| t.bytes_estimated),
-        verified: job.phase == Phase::Completed && tables.iter().all(|t| t.verified || t.gone),
+        verified: job.phase() == Phase::Completed && tables.iter().all(|t| t.verified || t.gone),
         source_proof: job.source_proof,
         limited_by: throttle::describe_throttling(state, job, throttle.as_deref(), now)
             .or_else(|| bottleneck::describe_queued_work(state, id, view?))
@@ -507,7 +510,7 @@ pub fn job_status(state: &State, id: JobId, job: &Job, view: Option<&ClusterView
         follow,
         verify: verify_results_and_exit_code::verify_status(job).map(Box::new),
         exit_code: exit_code(job),
-        failure: job.failure.clone(),
+        failure: job.failure().cloned(),
         tables,
         ..JobStatus::default()
     }
@@ -591,7 +594,7 @@ fn table_statuses(job: &Job) -> Vec<TableStatus> {
 
 /// Returns the exit status of `sterna clone` and `sterna wait` for the job's current state.
 pub fn exit_code(job: &Job) -> u8 {
-    match (job.phase, &job.failure) {
+    match (job.phase(), &job.failure()) {
         (Phase::Failed, Some(failure)) => failure.code.exit(),
         (Phase::Failed, None) => 1,
         (Phase::Cancelled, _) => 7,

@@ -12,11 +12,11 @@ use common::spec::job::Endpoint;
 const TURN_MS: u64 = 30_000;
 
 fn is_measured(job: &Job) -> bool {
-    job.phase == Phase::Failed
+    job.phase() == Phase::Failed
         && job.secured.is_some()
         && { job.spec.source.engine() }.is_some_and(|it| it.facts().kept.is_some() && !it.facts().is_file)
         // Repeated logins with a wrong password could lock the account.
-        && job.failure.iter().all(|it| it.code != Code::AccessDenied)
+        && job.failure().iter().all(|it| it.code != Code::AccessDenied)
 }
 
 fn live_workers(view: &ClusterView) -> impl Iterator<Item = WorkerId> {

@@ -90,7 +90,7 @@ fn describe_retries(state: &State, id: JobId, since: Millis) -> Option<String> {
 /// Returns since when and why the job's cutover is stuck after its commit point or in its rollback,
 /// where no timeout ends it. The reason reaches webhooks, so it quotes no error message.
 pub fn unfinished_cutover(job: &Job, now: Millis) -> Option<Stall> {
-    let attempt = { job.cutover.as_deref() }.filter(|_| !job.phase.is_ended())?;
+    let attempt = { job.cutover.as_deref() }.filter(|_| !job.phase().is_ended())?;
     let attempt = attempt.last.as_deref().unwrap_or(attempt);
     let (since_ms, active) = (attempt.step_since, job.authority);
     let stage = match attempt.step {
@@ -111,7 +111,7 @@ pub fn unfinished_cutover(job: &Job, now: Millis) -> Option<Stall> {
         }
         _ => return None,
     };
-    let is_failing = { job.waiting_tasks().chain(job.leased_tasks()) }
+    let is_failing = { job.units.waiting_tasks().chain(job.units.leased_tasks()) }
         .any(|(_, task)| matches!(task.kind, TaskKind::Cutover(_)) && task.last_failure.is_some());
     let (limit_ms, advice) = if is_failing {
         (
@@ -140,6 +140,6 @@ fn has_abandoned_switch(job: &Job) -> bool {
         authority: job.authority,
     };
     let is_switch = |task: &&Task| matches!(&task.kind, TaskKind::Cutover(it) if it.act == switch);
-    job.phase == Phase::CutOver && { job.tasks.iter().rfind(is_switch) }
+    job.phase() == Phase::CutOver && { job.units.task_list().iter().rfind(is_switch) }
         .is_some_and(|it| it.stage == TaskStage::Dropped)
 }

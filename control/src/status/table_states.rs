@@ -59,8 +59,12 @@ impl TableStateStatus {
 
 /// Returns a test for the names of the tables at which the job has failed.
 fn failed_tables(job: &Job) -> Option<impl Fn(&str) -> bool> {
-    let (failure, plan) = job.failure.as_ref().zip(job.plan.as_ref())?;
-    let of_unit = job.failed_on.and_then(|no| plan.tables.get(no.0 as usize));
+    let (failure, plan) = job.failure().zip(job.plan.as_ref())?;
+    let of_unit = job
+        .run
+        .cause()?
+        .table
+        .and_then(|no| plan.tables.get(no.0 as usize));
     let table = of_unit
         .map(|it| it.source.full_name())
         .or_else(|| failure.table.clone());
@@ -75,7 +79,7 @@ fn failed_tables(job: &Job) -> Option<impl Fn(&str) -> bool> {
 fn shown_inventory(job: &Job) -> Inventory {
     const POLLED_ITEMS_MAX: usize = 1_000;
     let mut inventory = job.inventory();
-    if !job.phase.is_ended() && inventory.items.len() > POLLED_ITEMS_MAX {
+    if !job.phase().is_ended() && inventory.items.len() > POLLED_ITEMS_MAX {
         inventory.items.retain(|item| item.consequence().is_some());
     }
     inventory
@@ -86,10 +90,12 @@ pub fn table_states(state: &State, id: JobId) -> BTreeMap<String, TableStateStat
     let Some(job) = state.job(id).filter(|job| job.spec.purpose.is_migration()) else {
         return BTreeMap::new();
     };
-    let stream = state.stream_of(id).filter(|_| job.phase == Phase::CutOver);
+    let stream = state
+        .stream_of(id)
+        .filter(|_| job.phase() == Phase::CutOver);
     // A table that was created again follows the dropped one, and replaces it here.
     let tables = state.table_states(stream.map_or(id, |(stream, _)| stream));
-    let is_counted = job.phase == Phase::Completed;
+    let is_counted = job.phase() == Phase::Completed;
     let failed = failed_tables(stream.map_or(job, |(_, stream)| stream));
     let entries = tables.into_iter().map(|table| {
         let has_failed = failed.as_ref().is_some_and(|test| test(&table.name));
@@ -141,7 +147,9 @@ impl JobStatus {
 
     /// Adds the counts that workers have last reported for the tables.
     fn add_change_counts(&mut self, state: &State, id: JobId, view: &ClusterView) {
-        let is_cut_over = state.job(id).is_some_and(|job| job.phase == Phase::CutOver);
+        let is_cut_over = state
+            .job(id)
+            .is_some_and(|job| job.phase() == Phase::CutOver);
         let stream = state.stream_of(id).filter(|_| is_cut_over);
         let id = stream.map_or(id, |(stream, _)| stream);
         let plan = state.job(id).and_then(|job| job.plan.as_ref());

@@ -36,7 +36,7 @@ pub(crate) fn throttle_status(
     job: &Job,
     view: Option<&ClusterView>,
 ) -> Option<ThrottleStatus> {
-    if job.phase.is_ended() {
+    if job.phase().is_ended() {
         return None;
     }
     let (reasons, limits) = match view {

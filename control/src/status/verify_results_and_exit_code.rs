@@ -70,10 +70,10 @@ pub(super) fn verify_status(job: &Job) -> Option<VerifyStatus> {
 /// Returns whether verification has found differences, and so ended the job or its last cutover
 /// attempt.
 pub fn has_differences(job: &Job) -> bool {
-    let failure = match job.phase {
+    let failure = match job.phase() {
         Phase::Completed if job.spec.purpose.is_migration() => None,
         Phase::Completed => return completed_exit_code(job) == Code::Differences.exit(),
-        Phase::Failed => job.failure.as_ref(),
+        Phase::Failed => job.failure(),
         Phase::Cancelled => None,
         _ => { job.cutover.as_ref() }.and_then(|cutover| cutover.failure.as_ref()),
     };

@@ -159,7 +159,7 @@ impl ConnectionBudgets {
             std::mem::take(&mut self.budgets),
             self.has_several_migrations,
         );
-        let has_budget = |job: &&Job| is_shared || (!job.phase.is_ended() && job.plan.is_some());
+        let has_budget = |job: &&Job| is_shared || (!job.phase().is_ended() && job.plan.is_some());
         for (key, used) in &self.servers.uses {
             let Some(job) = state.job(key.0).filter(has_budget) else {
                 continue;
@@ -170,7 +170,7 @@ impl ConnectionBudgets {
                 .into_iter()
                 .any(|side| running_bulk_units(job, side) > 0);
             let competes = is_shared && (used.is_working() || wants_to_work(job));
-            if runs_bulk || competes || job.phase == Phase::Creating {
+            if runs_bulk || competes || job.phase() == Phase::Creating {
                 budget.active_until = Some(now.plus(SETTLE_MS));
             }
             if budget.active_until.is_none_or(|until| now >= until) {

@@ -279,8 +279,9 @@ impl<'a> ConnectionLedger<'a> {
             if let Some((run, member)) = switching_member(state, id).filter(|_| runs_work(job)) {
                 ledger.switching.entry(run).or_default().insert(member);
             }
-            let is_suspended =
-                !turn && job.spec.follow != FollowMode::Live && job.leased_tasks().next().is_some();
+            let is_suspended = !turn
+                && job.spec.follow != FollowMode::Live
+                && job.units.leased_tasks().next().is_some();
             for limit in uses.into_iter().flat_map(|(_, used)| &used.limits) {
                 let bookings = ledger.bookings.entry(limit).or_default();
                 bookings.migrations.insert(job.parent().unwrap_or(id));
@@ -421,7 +422,7 @@ impl<'a> ConnectionLedger<'a> {
         let is_exempt = !self.is_enforced || state.is_waited_for(id);
         let Some(job) = state
             .job(id)
-            .filter(|job| job.ending.is_none() && !is_exempt)
+            .filter(|job| job.ending().is_none() && !is_exempt)
         else {
             return Ok(());
         };
@@ -714,7 +715,7 @@ fn switching_member(state: &State, id: JobId) -> Option<(JobId, JobId)> {
 }
 
 fn is_completing(job: &Job) -> bool {
-    job.complete && job.phase >= Phase::Following
+    job.complete && job.phase() >= Phase::Following
 }
 
 /// Returns whether the next task of a job, apart from its stream, belongs to a table sync.
@@ -722,7 +723,7 @@ fn awaits_sync(job: &Job) -> bool {
     let is_sync = |kind: &TaskKind| {
         matches!(kind, TaskKind::Resync(_)) || throttle_class(kind) == ThrottleClass::AsWork
     };
-    let next = job.next_waiting_task(None, |_, task| {
+    let next = job.units.next_waiting_task(None, |_, task| {
         !task.kind.is_endless() && !task.kind.is_background()
     });
     next.is_some_and(|(_, _, task)| is_sync(&task.kind))
@@ -747,8 +748,8 @@ fn needs_slot(job: &Job, side: MonitoredSide, claim: Claim) -> bool {
         (_, FollowMode::Live) if job.spec.reload.is_none() => claim.stream,
         (_, FollowMode::Off) => false,
         // The last task of a job drops its slot.
-        _ if job.secured.is_some() => !job.phase.is_ended(),
+        _ if job.secured.is_some() => !job.phase().is_ended(),
         _ if job.spec.since().is_some() => false,
-        _ => claim.turn && job.phase <= Phase::Creating && job.spec.purpose.is_migration(),
+        _ => claim.turn && job.phase() <= Phase::Creating && job.spec.purpose.is_migration(),
     }
 }

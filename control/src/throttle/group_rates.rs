@@ -16,7 +16,7 @@ pub(super) fn group_shares(
     for (id, is_busy) in jobs {
         if let Some(job) = state.job(id)
             && let Some(group) = job.group()
-            && job.phase != Phase::CutOver
+            && job.phase() != Phase::CutOver
             && (is_busy || job.intent == Intent::Run)
         {
             // A verification has its own limit.

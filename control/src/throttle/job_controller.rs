@@ -455,7 +455,7 @@ impl ThrottleController {
         let subjects = settings.subjects();
         // Do not probe before planning: the job's own catalog queries would outnumber those of
         // other sessions.
-        let started = job.phase >= Phase::Planning && self.needs_probe;
+        let started = job.phase() >= Phase::Planning && self.needs_probe;
         let probe = settings.governor && started && !is_file_database(&job.spec.source.url);
         let idle = job.intent != Intent::Run || (!probe && subjects.is_empty());
         if self.observer != Some(worker) || idle {
@@ -503,19 +503,19 @@ impl PlanStats {
 
 /// Counts the job's running work units that are throttled as bulk work.
 fn count_bulk_units(job: &Job) -> u32 {
-    let leased = job.leased_tasks();
+    let leased = job.units.leased_tasks();
     let tasks = leased.filter(|(_, task)| throttle_class(&task.kind) == ThrottleClass::AsWork);
-    job.in_flight() + tasks.count() as u32
+    job.units.in_flight() + tasks.count() as u32
 }
 
 /// Returns true if `worker` runs a work unit of `job` that is subject to throttling.
 fn has_throttled_unit(job: &Job, worker: WorkerId) -> bool {
     let obeying = |no| {
-        let task = job.task(no);
+        let task = job.units.task(no);
         task.is_some_and(|task| throttle_class(&task.kind) != ThrottleClass::Never)
     };
-    job.partitions_of_worker(worker).next().is_some()
-        || job.tasks_of_worker(worker).any(|(no, _)| obeying(no))
+    job.units.partitions_of_worker(worker).next().is_some()
+        || job.units.tasks_of_worker(worker).any(|(no, _)| obeying(no))
 }
 
 #[cfg(test)]

@@ -70,8 +70,11 @@ pub struct ClusterThrottle {
 /// itself.
 fn limiting_job(state: &State, id: JobId, job: &Job) -> JobId {
     let parent = job.spec.reload.as_ref().map(|reload| reload.of);
-    let parent =
-        parent.filter(|parent| state.job(*parent).is_some_and(|job| !job.phase.is_ended()));
+    let parent = parent.filter(|parent| {
+        state
+            .job(*parent)
+            .is_some_and(|job| !job.phase().is_ended())
+    });
     parent.unwrap_or(id)
 }
 
@@ -219,7 +222,7 @@ impl ClusterThrottle {
     /// Returns the controller that throttles a job, or `None` if the job has ended or a cutover is
     /// waiting for it.
     fn controller(&self, state: &State, id: JobId) -> Option<&ThrottleController> {
-        let job = state.job(id).filter(|job| !job.phase.is_ended())?;
+        let job = state.job(id).filter(|job| !job.phase().is_ended())?;
         if state.is_waited_for(id) {
             return None;
         }

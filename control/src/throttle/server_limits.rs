@@ -88,12 +88,15 @@ impl ServerUse {
         let streams = job
             .current_outage(now)
             .is_none_or(|it| now >= it.retry_at.plus(SETTLE_MS))
-            && job.leased_tasks().any(|(_, task)| task.kind.is_endless());
+            && job
+                .units
+                .leased_tasks()
+                .any(|(_, task)| task.kind.is_endless());
         self.streaming_since = streams.then_some(self.streaming_since.unwrap_or(now));
         let has_slot = side == MonitoredSide::Source
             && job.secured.is_some()
-            && ((job.phase <= Phase::Following && job.ending.is_none())
-                || job.phase == Phase::Failed);
+            && ((job.phase() <= Phase::Following && job.ending().is_none())
+                || job.phase() == Phase::Failed);
         self.has_slot_since = has_slot.then_some(self.has_slot_since.unwrap_or(now));
     }
 
@@ -229,7 +232,7 @@ impl ServerLimits {
 
 fn counted_jobs(state: &State) -> impl Iterator<Item = (JobId, &Job)> {
     let jobs = state.jobs();
-    jobs.filter(|(id, job)| !job.phase.is_ended() || state.holds_reservation(*id))
+    jobs.filter(|(id, job)| !job.phase().is_ended() || state.holds_reservation(*id))
 }
 
 /// Returns whether several migrations use servers. Only a measurement shows whether those differ.
@@ -257,12 +260,12 @@ pub(crate) fn server_sides(job: &Job) -> impl Iterator<Item = MonitoredSide> {
 
 /// Returns whether the job is in a phase in which it usually runs a stream at most.
 pub(crate) fn is_replicating(job: &Job) -> bool {
-    matches!(job.phase, Phase::Following | Phase::CutOver)
+    matches!(job.phase(), Phase::Following | Phase::CutOver)
 }
 
 /// Returns whether the job has checks, a copy or a verification to run.
 pub(crate) fn wants_to_work(job: &Job) -> bool {
-    job.intent == Intent::Run && !job.phase.is_ended() && !is_replicating(job)
+    job.intent == Intent::Run && !job.phase().is_ended() && !is_replicating(job)
 }
 
 /// Returns whether the job runs anything but its continuous stream and the tasks that only keep its
@@ -277,16 +280,20 @@ pub(crate) fn runs_work(job: &Job) -> bool {
             .is_some_and(|readers| readers.is_empty()),
         _ => true,
     };
-    job.in_flight() > 0 || job.leased_tasks().any(|(_, task)| is_work(&task.kind))
+    job.units.in_flight() > 0
+        || job
+            .units
+            .leased_tasks()
+            .any(|(_, task)| is_work(&task.kind))
 }
 
 /// Returns the number of running bulk work units that use one side of the job.
 pub(crate) fn running_bulk_units(job: &Job, side: MonitoredSide) -> u32 {
-    let kinds = job.leased_tasks().map(|(_, task)| &task.kind);
+    let kinds = job.units.leased_tasks().map(|(_, task)| &task.kind);
     let bulk = kinds.filter(|kind| throttle_class(kind) == ThrottleClass::AsWork);
     let tasks = bulk.map(|kind| match side {
         MonitoredSide::Source => kind.connections().0.min(1),
         MonitoredSide::Target => kind.connections().1.min(1),
     });
-    job.in_flight() + tasks.sum::<u32>()
+    job.units.in_flight() + tasks.sum::<u32>()
 }

@@ -96,7 +96,7 @@ impl CutoverWorld {
         };
         drop(self.model.apply(complete));
         self.run_until("end", |world| {
-            world.all_members(|job| job.phase == Phase::Completed)
+            world.all_members(|job| job.phase() == Phase::Completed)
         });
         self.violations.pop()
     }

@@ -114,7 +114,7 @@ impl ThrottleWorld {
             }
         }
         let job = model.state.job(JOB).expect("submitted");
-        assert_eq!(job.phase, Phase::Copying);
+        assert_eq!(job.phase(), Phase::Copying);
         let mut world = ThrottleWorld {
             model,
             rng: SeededRng(seed * 2 + 1),

@@ -65,9 +65,10 @@ fn require(holds: bool, invariant: &'static str) -> Result<(), &'static str> {
 
 fn running_units(job: &Job) -> usize {
     let tasks = job
+        .units
         .leased_tasks()
         .filter(|(_, it)| !it.kind.is_background());
-    job.in_flight() as usize + tasks.count()
+    job.units.in_flight() as usize + tasks.count()
 }
 
 impl World {
@@ -235,12 +236,12 @@ impl World {
     fn working_migrations(&self) -> BTreeMap<JobId, usize> {
         let mut working = BTreeMap::new();
         for (id, job) in self.model.state.jobs() {
-            let mut tasks = job.leased_tasks();
-            if job.in_flight() > 0
+            let mut tasks = job.units.leased_tasks();
+            if job.units.in_flight() > 0
                 || tasks.any(|(_, it)| !it.kind.is_endless() && !it.kind.is_background())
             {
                 let migration = job.spec.reverse.as_ref().map_or(id, |reverse| reverse.of);
-                working.insert(migration, job.in_flight().max(1) as usize);
+                working.insert(migration, job.units.in_flight().max(1) as usize);
             }
         }
         working
@@ -319,11 +320,11 @@ impl World {
         let mut commands = schedule(state, view, &self.model.limits);
         let Some(bug) = self.bug else { return commands };
         let busy: usize = state.jobs().map(|(_, job)| running_units(job)).sum();
-        let oldest = state.jobs().find(|(_, job)| job.phase == Phase::Copying);
+        let oldest = state.jobs().find(|(_, job)| job.phase() == Phase::Copying);
         commands.retain_mut(|command| match (bug, command) {
             (InjectedBug::NeverRebalances, Command::Release { .. }) => false,
             (InjectedBug::StreamsWaitForSlots, Command::AssignTask { job, task, .. }) => {
-                let task = self.job(*job).task(*task).expect("the task exists");
+                let task = self.job(*job).units.task(*task).expect("the task exists");
                 !task.kind.is_endless() || busy < state.slots() as usize
             }
             (InjectedBug::OldestCopyTakesAll, Command::AssignPartition { job, .. }) => {
@@ -363,7 +364,7 @@ impl World {
         self.model.view.track_progress(state);
         self.admitted.retain(|id| {
             let job = state.job(*id);
-            job.is_some_and(|job| !matches!(job.phase, Phase::Completed | Phase::Cancelled))
+            job.is_some_and(|job| !matches!(job.phase(), Phase::Completed | Phase::Cancelled))
         });
         self.assign(self.schedule())?;
         // A round can itself leave a stream waiting: it moves one, or restarts a cutover's drain.
@@ -425,8 +426,8 @@ impl World {
             if let Command::AssignPartition { job, .. } = command {
                 let units = running_units(self.job(job));
                 let is_starved = |(_, other): (JobId, &Job)| {
-                    let mut partitions = other.partitions().iter();
-                    (other.spec.follow, other.phase) == (FollowMode::Off, Phase::Copying)
+                    let mut partitions = other.units.partitions().iter();
+                    (other.spec.follow, other.phase()) == (FollowMode::Off, Phase::Copying)
                         && running_units(other) < units
                         && partitions.any(|it| matches!(it.stage, PartitionStage::Waiting))
                 };
@@ -500,7 +501,11 @@ impl World {
 
     fn has_waiting_stream(&self) -> bool {
         self.model.state.active_jobs().any(|(_, job)| {
-            job.intent == Intent::Run && job.waiting_tasks().any(|(_, task)| task.kind.is_endless())
+            job.intent == Intent::Run
+                && job
+                    .units
+                    .waiting_tasks()
+                    .any(|(_, task)| task.kind.is_endless())
         })
     }
 
@@ -536,7 +541,7 @@ fn simulate(seed: u64, bug: Option<InjectedBug>) -> Result<usize, &'static str> 
         }
         world.run(10)?;
         let mut jobs = world.model.state.jobs();
-        if jobs.all(|(_, job)| job.phase == Phase::Completed || job.spec.reverse.is_some()) {
+        if jobs.all(|(_, job)| job.phase() == Phase::Completed || job.spec.reverse.is_some()) {
             return Ok(cutovers);
         }
     }
@@ -574,7 +579,7 @@ fn paused_jobs_keep_their_slots_and_the_autoscaler_serves_the_queue() -> Result<
     world.restricted.insert(jobs[3]);
     world.run(60)?;
     for job in &jobs[..4] {
-        assert_eq!(world.job(*job).phase, Phase::Following);
+        assert_eq!(world.job(*job).phase(), Phase::Following);
         world.set_intent(*job, Intent::Pause);
     }
     world.run(5)?;
@@ -586,7 +591,7 @@ fn paused_jobs_keep_their_slots_and_the_autoscaler_serves_the_queue() -> Result<
     assert_eq!(workers_desired(state, view), 3);
     world.add_worker();
     world.run(60)?;
-    assert_eq!(world.job(jobs[4]).phase, Phase::Following);
+    assert_eq!(world.job(jobs[4]).phase(), Phase::Following);
     Ok(())
 }
 
@@ -602,10 +607,10 @@ fn cutover_tasks_run_on_a_full_cluster() -> Result<(), &'static str> {
     world.run(30)?;
     world.set_intent(job, Intent::Run);
     world.run(30)?;
-    assert_eq!(world.job(copy).in_flight(), world.model.state.slots());
+    assert_eq!(world.job(copy).units.in_flight(), world.model.state.slots());
     world.cut_over(job);
     world.run(150)?;
-    assert_eq!(world.job(job).phase, Phase::CutOver);
+    assert_eq!(world.job(job).phase(), Phase::CutOver);
     Ok(())
 }
 
@@ -621,7 +626,7 @@ fn finish_jobs_on_full_servers(seed: u64) -> Result<(), &'static str> {
     let mut expected = vec![(copy, Phase::Completed)];
     for job in jobs {
         require(
-            world.job(job).phase == Phase::Following,
+            world.job(job).phase() == Phase::Following,
             "jobs_are_admitted",
         )?;
         if world.rng.chance(500) {
@@ -636,7 +641,7 @@ fn finish_jobs_on_full_servers(seed: u64) -> Result<(), &'static str> {
         world.run(10)?;
         if expected
             .iter()
-            .all(|(job, phase)| world.job(*job).phase == *phase)
+            .all(|(job, phase)| world.job(*job).phase() == *phase)
         {
             return Ok(());
         }
@@ -665,12 +670,12 @@ fn a_group_is_admitted_whole_and_switches_on_a_default_server() -> Result<(), &'
     world.budget = Some(90);
     for phase in [Phase::Following, Phase::CutOver] {
         for _ in 0..1_000 {
-            if (1..=20).all(|id| world.job(JobId(id)).phase == phase) {
+            if (1..=20).all(|id| world.job(JobId(id)).phase() == phase) {
                 break;
             }
             world.tick()?;
         }
-        assert_eq!(world.job(JobId(20)).phase, phase);
+        assert_eq!(world.job(JobId(20)).phase(), phase);
         world.cut_over(JobId(1));
     }
     Ok(())

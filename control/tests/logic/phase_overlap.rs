@@ -63,7 +63,7 @@ impl Run {
     fn until(&mut self, phase: Phase, mut change: impl FnMut(Lease, &TaskKind) -> Option<Command>) {
         self.model.submit("shop").expect("submitting is idempotent");
         for _ in 0..1_000 {
-            if self.job().phase >= phase {
+            if self.job().phase() >= phase {
                 return;
             }
             while !self.model.tick().is_empty() {}
@@ -73,7 +73,7 @@ impl Run {
                     self.extend_catalog(catalog);
                 }
                 let report = change(lease, &kind).unwrap_or(Command::RecordTask { lease, result });
-                self.history.push((self.job().phase, kind));
+                self.history.push((self.job().phase(), kind));
                 self.model.apply(report).expect("accepted");
             }
             for (lease, stage) in self.model.leased_partitions() {
@@ -89,13 +89,13 @@ impl Run {
                 self.model.apply(report).expect("accepted");
             }
         }
-        panic!("the job is stuck in {}", self.job().phase);
+        panic!("the job is stuck in {}", self.job().phase());
     }
 
     fn complete(&mut self, change: impl FnMut(Lease, &TaskKind) -> Option<Command>) {
         self.until(Phase::Completed, change);
         assert_eq!(
-            (self.job().phase, &self.job().failure),
+            (self.job().phase(), &self.job().failure()),
             (Phase::Completed, &None)
         );
         assert!(
@@ -255,10 +255,14 @@ fn a_difference_fails_the_job_only_in_the_verifying_phase() {
             (kind.name() == "verify").then_some(Command::RecordTask { lease, result })
         });
         let job = run.job();
-        let code = job.failure.as_ref().map(|failure| failure.code);
+        let code = job.failure().map(|failure| failure.code);
         assert_eq!(
-            (job.failed_in, code),
-            (Some(Phase::Verifying), Some(Code::Differences))
+            (job.phase(), job.stage, code),
+            (
+                Phase::Failed,
+                control::state::Stage::Verifying,
+                Some(Code::Differences)
+            )
         );
         assert!(!job.totals[table.0 as usize].verified);
     }

@@ -214,7 +214,7 @@ fn command_for_event(model: &ClusterModel, what: ClusterEvent) -> Option<Command
         }
         ClusterEvent::Complete => cluster_model::complete_command(),
         ClusterEvent::Cut(n, kept) => {
-            let count = model.state.job(JOB)?.partitions().len();
+            let count = model.state.job(JOB)?.units.partitions().len();
             let all: Vec<u32> = (0..count as u32).collect();
             Command::CutPartition {
                 job: JOB,
@@ -241,7 +241,12 @@ fn assert_stale_acks_ignored(model: &mut ClusterModel, n: usize, back: u32) {
         return;
     };
     let partitions: Vec<(u32, Epoch)> = (0u32..)
-        .zip(job.partitions().iter().map(|partition| partition.epoch))
+        .zip(
+            job.units
+                .partitions()
+                .iter()
+                .map(|partition| partition.epoch),
+        )
         .collect();
     let Some((no, held)) = pick(&partitions, n) else {
         return;
@@ -293,17 +298,18 @@ fn run_to_completion(model: &mut ClusterModel) {
         model.view.now = model.view.now.plus(11_000);
         model.tick();
         let job = model.state.job(JOB).expect("submitted");
-        if job.phase == Phase::Failed {
+        if job.phase() == Phase::Failed {
             drop(model.apply(Command::SetIntent {
                 job: JOB,
                 intent: Intent::Run,
             }));
         }
         let job = model.state.job(JOB).expect("submitted");
-        if job.phase == Phase::Completed {
+        if job.phase() == Phase::Completed {
             let rows: u64 = job.totals.iter().map(|totals| totals.digest.rows).sum();
             assert!(model.running_tasks().is_empty());
             let released = job
+                .units
                 .tasks()
                 .any(|(_, task)| task.kind == TaskKind::Release && task.stage == TaskStage::Done);
             assert_eq!(
@@ -311,7 +317,7 @@ fn run_to_completion(model: &mut ClusterModel) {
                 job.is_followed(),
                 "CDC resources on the source must be released"
             );
-            let all: u64 = (1..=job.partitions().len() as u64).sum();
+            let all: u64 = (1..=job.units.partitions().len() as u64).sum();
             assert_eq!(rows, all, "every partition counted exactly once");
             return;
         }
@@ -446,7 +452,7 @@ fn single_partition_model() -> ClusterModel {
     model.configure = use_single_partition;
     model.submit("shop").expect("the first job");
     model.add_worker("first", 1);
-    while model.state.job(JOB).expect("there").phase != Phase::Copying {
+    while model.state.job(JOB).expect("there").phase() != Phase::Copying {
         model.tick();
         for (lease, kind) in model.running_tasks() {
             let result = model.task_result(&kind, true);
@@ -480,7 +486,7 @@ fn slow_partition_is_split_before_it_starts() {
             .expect("a position")
             .ranges
     };
-    assert_eq!(job.partitions().len(), 3);
+    assert_eq!(job.units.partitions().len(), 3);
     assert_eq!(
         buckets(0)[0].until,
         buckets(2)[0].from,
@@ -488,7 +494,7 @@ fn slow_partition_is_split_before_it_starts() {
     );
     assert_eq!(
         (
-            job.planned_of(common::base::id::TableNo(0)),
+            job.units.planned_of(common::base::id::TableNo(0)),
             job.totals[0].partitions
         ),
         ((0, 1), 2)

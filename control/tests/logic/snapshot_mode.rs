@@ -214,7 +214,7 @@ impl SnapshotWorld {
             _ => return None,
         };
         if matches!(
-            self.job().partition(no)?.stage,
+            self.job().units.partition(no)?.stage,
             PartitionStage::Prepared { .. }
         ) {
             return None;
@@ -226,7 +226,7 @@ impl SnapshotWorld {
                 committed: *committed,
             });
         }
-        let group = self.job().group_of(no).into_iter();
+        let group = self.job().units.group_of(no).into_iter();
         let rows: Vec<_> = group.map(|no| (no, self.read(worker, no))).collect();
         let loads = Vec::from_iter(rows.iter().map(|(_, version)| LoadSummary {
             bytes: 1,
@@ -261,8 +261,8 @@ impl SnapshotWorld {
             spec: Some(rows),
         } = task
         {
-            let table = self.job().table_of(PartitionNo(*range));
-            for no in (0..self.job().partitions().len() as u32).map(PartitionNo) {
+            let table = self.job().units.table_of(PartitionNo(*range));
+            for no in (0..self.job().units.partitions().len() as u32).map(PartitionNo) {
                 let own = self.job().partition_spec(no).expect("planned");
                 if Some(own.table) == table && own.ranges.iter().all(|it| rows.ranges.contains(it))
                 {
@@ -286,7 +286,7 @@ impl SnapshotWorld {
             },
             Some(SnapshotTask::Count { .. }) => {
                 let count = |table| {
-                    let (first, end) = self.job().planned_of(TableNo(table));
+                    let (first, end) = self.job().units.planned_of(TableNo(table));
                     TableCount {
                         rows: u64::from(end - first) + self.unread_rows,
                         in_snapshot: true,
@@ -383,8 +383,8 @@ proptest! {
     ) {
         let mut world = SnapshotWorld::new(exports, durable);
         actions.into_iter().for_each(|action| world.act(action));
-        world.run_until(|job| job.phase == Phase::Completed);
-        prop_assert_eq!(world.target.len(), world.job().partitions().len());
+        world.run_until(|job| job.phase() == Phase::Completed);
+        prop_assert_eq!(world.target.len(), world.job().units.partitions().len());
         prop_assert!(world.units().is_empty());
     }
 
@@ -398,8 +398,8 @@ proptest! {
         let mut world = SnapshotWorld::new(exports, durable);
         world.model.table_groups = vec![(0..tables).map(TableNo).collect()];
         actions.into_iter().for_each(|action| world.act(action));
-        world.run_until(|job| job.phase == Phase::Completed);
-        let recorded = world.job().partitions().iter().map(|partition| partition.digest());
+        world.run_until(|job| job.phase() == Phase::Completed);
+        let recorded = world.job().units.partitions().iter().map(|partition| partition.digest());
         let stored = world.target.values().map(|(_, version)| digest(*version));
         prop_assert_eq!(Vec::from_iter(recorded), Vec::from_iter(stored));
     }
@@ -408,13 +408,13 @@ proptest! {
 #[test]
 fn a_late_write_to_an_idle_source_replaces_only_its_partition() {
     let mut world = SnapshotWorld::new(false, true);
-    world.run_until(|job| job.committed() == 2);
+    world.run_until(|job| job.units.committed() == 2);
     world.act(Action::Write(0));
     world.act(Action::Write(0));
-    world.run_until(|job| job.phase == Phase::Completed);
+    world.run_until(|job| job.phase() == Phase::Completed);
     assert!(world.target_matches(&world.history[2]));
     assert_eq!(
-        (world.job().source_proof, world.job().redone),
+        (world.job().source_proof, world.job().units.redone()),
         (CopyConsistency::Unmoved, 1)
     );
 }
@@ -422,11 +422,11 @@ fn a_late_write_to_an_idle_source_replaces_only_its_partition() {
 #[test]
 fn a_paused_job_releases_its_snapshot() {
     let mut world = SnapshotWorld::new(true, true);
-    world.run_until(|job| job.committed() == 1);
+    world.run_until(|job| job.units.committed() == 1);
     world.act(Action::Pause);
     (0..10).for_each(|step| world.act(Action::Work(step)));
     assert_eq!(
-        (world.job().phase, world.units()),
+        (world.job().phase(), world.units()),
         (Phase::Copying, Vec::new())
     );
 }
@@ -435,8 +435,8 @@ fn a_paused_job_releases_its_snapshot() {
 fn row_count_mismatch_fails_the_job() {
     let mut world = SnapshotWorld::new(true, true);
     world.unread_rows = 1;
-    world.run_until(|job| job.phase.is_ended());
-    let code = world.job().failure.as_ref().map(|failure| failure.code);
+    world.run_until(|job| job.phase().is_ended());
+    let code = world.job().failure().map(|failure| failure.code);
     assert_eq!(code, Some(Code::RowCountMismatch));
 }
 
@@ -461,9 +461,10 @@ fn a_finished_page_range_table_is_kept_when_a_failed_rewrite_is_resumed() {
         .model
         .apply(Command::RecordTask { lease, result })
         .expect("accepted");
-    world.run_until(|job| job.committed() > 2 && job.totals[0].committed == 2);
+    world.run_until(|job| job.units.committed() > 2 && job.totals[0].committed == 2);
     let finished = world
         .job()
+        .units
         .partitions()
         .range(0..2)
         .cloned()
@@ -474,10 +475,11 @@ fn a_finished_page_range_table_is_kept_when_a_failed_rewrite_is_resumed() {
     world.fail_at(|task| matches!(task.snapshot(), Some(SnapshotTask::Hold(_))));
     world.fail_at(|task| matches!(task, TaskKind::Repair { .. }));
     world.act(Action::Write(0));
-    world.run_until(|job| job.phase == Phase::Completed);
+    world.run_until(|job| job.phase() == Phase::Completed);
     assert_eq!(
         world
             .job()
+            .units
             .partitions()
             .range(0..2)
             .cloned()

@@ -23,7 +23,7 @@ fn copying_cluster() -> ClusterModel {
         }
     }
     assert_eq!(
-        model.state.job(JOB).map(|job| job.phase),
+        model.state.job(JOB).map(|job| job.phase()),
         Some(Phase::Copying)
     );
     model
@@ -75,7 +75,13 @@ fn a_slow_partition_is_stalled_only_while_it_loads_no_rows() {
 #[test]
 fn rows_that_retries_load_again_are_not_progress() {
     let mut model = copying_cluster();
-    let partitions = model.state.job(JOB).expect("a job").partitions().len();
+    let partitions = model
+        .state
+        .job(JOB)
+        .expect("a job")
+        .units
+        .partitions()
+        .len();
     let mut stall = None;
     // Each partition's first attempt counts as progress.
     for _ in 0..partitions + 3 {

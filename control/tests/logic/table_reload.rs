@@ -69,7 +69,7 @@ impl ReloadCluster {
     }
 
     fn phase(&self, job: JobId) -> Phase {
-        self.model.state.job(job).expect("the job exists").phase
+        self.model.state.job(job).expect("the job exists").phase()
     }
 
     fn reload(&mut self, table: &str) {
@@ -185,7 +185,7 @@ impl ReloadCluster {
         };
         change(&mut checkpoint);
         let job = self.model.state.job(JOB).expect("the job exists");
-        let open = { job.leased_tasks() }.find(|(_, task)| task.kind.is_endless());
+        let open = { job.units.leased_tasks() }.find(|(_, task)| task.kind.is_endless());
         let (no, task) = open.expect("the CDC job has a plan");
         let lease = self.model.task_lease(no.0, task.epoch.0);
         let result = TaskResult::Followed(checkpoint);
@@ -209,7 +209,7 @@ impl ReloadCluster {
 
     fn follow_result(&self) -> TaskResult {
         let job = self.model.state.job(JOB).expect("the job exists");
-        let open = { job.leased_tasks() }.find(|(_, task)| task.kind.is_endless());
+        let open = { job.units.leased_tasks() }.find(|(_, task)| task.kind.is_endless());
         self.model
             .task_result(&open.expect("the CDC job has a plan").1.kind, true)
     }
@@ -249,7 +249,7 @@ fn table_is_reloaded_during_cdc() {
     assert_eq!(spec.name, "shop/orders");
     // CDC continues for the other tables.
     let job = cluster.model.state.job(JOB).expect("the job exists");
-    assert!(job.tasks().any(|(_, task)| {
+    assert!(job.units.tasks().any(|(_, task)| {
         task.kind.is_endless() && matches!(task.stage, TaskStage::Leased { .. })
     }));
     cluster.run_until_idle(NO_OVERRIDE);
@@ -305,7 +305,7 @@ fn new_table_is_added_to_the_job() {
     cluster.run_until_idle(NO_OVERRIDE);
     let job = cluster.model.state.job(JOB).expect("the job exists");
     assert_eq!(job.totals.len(), 3);
-    assert_eq!(job.partitions().len(), 4);
+    assert_eq!(job.units.partitions().len(), 4);
     cluster.complete(NO_OVERRIDE);
     assert_eq!(cluster.phase(JOB), Phase::Completed);
 }
@@ -364,7 +364,7 @@ fn failed_reload_blocks_completion_but_not_cdc() {
     cluster.complete(fails);
     assert_eq!(cluster.phase(JOB), Phase::Failed);
     let job = cluster.model.state.job(JOB).expect("the job exists");
-    let failure = job.failure.clone().expect("a reason");
+    let failure = job.failure().cloned().expect("a reason");
     assert_eq!(failure.code, Code::SchemaDrift);
     assert!(failure.what.contains("0000-00-00"), "{failure}");
     // Once the value is fixed on the source, the pending completion succeeds.
@@ -475,7 +475,7 @@ fn new_foreign_key_is_created_after_all_indexes() {
     assert_eq!(cluster.phase(JOB), Phase::Completed);
     let job = cluster.model.state.job(JOB).expect("the job exists");
     let given = |kind: TaskKind| {
-        let tasks = job.tasks().filter(|(_, task)| task.kind == kind);
+        let tasks = job.units.tasks().filter(|(_, task)| task.kind == kind);
         tasks.map(|(_, task)| task.assigned_at).last()
     };
     let indexes = [TableNo(0), TableNo(1)].map(|table| given(TaskKind::Index { table }));
@@ -514,7 +514,11 @@ fn dropped_source_table_is_dropped_on_the_target_if_configured() {
     assert_eq!(cluster.phase(JOB), Phase::Completed);
     let job = job(&cluster);
     assert_eq!(job.dropped, users);
-    let kinds: Vec<&str> = job.tasks().map(|(_, task)| task.kind.name()).collect();
+    let kinds: Vec<&str> = job
+        .units
+        .tasks()
+        .map(|(_, task)| task.kind.name())
+        .collect();
     let last = |name: &str| kinds.iter().rposition(|kind| *kind == name);
     let verified = last("compare").max(last("verify"));
     assert!(last("drop") > verified, "{kinds:?}");
@@ -543,10 +547,13 @@ fn job_fails_if_new_tables_keep_appearing_during_completion() {
         let mut cluster = ReloadCluster::following(drift);
         cluster.complete(EXTRA_SOURCE_TABLE);
         let job = cluster.model.state.job(JOB).expect("the job exists");
-        let code = job.failure.as_ref().map(|failure| failure.code);
-        assert_eq!((job.phase, code), (Phase::Failed, Some(Code::SchemaDrift)));
+        let code = job.failure().map(|failure| failure.code);
+        assert_eq!(
+            (job.phase(), code),
+            (Phase::Failed, Some(Code::SchemaDrift))
+        );
         let is_check = |kind: &TaskKind| matches!(kind, TaskKind::Catalogue { .. });
-        let checks = job.tasks().filter(|(_, task)| is_check(&task.kind));
+        let checks = job.units.tasks().filter(|(_, task)| is_check(&task.kind));
         assert_eq!(checks.count(), expected, "{drift:?}");
     }
 }
@@ -566,7 +573,7 @@ fn a_table_whose_unique_values_keep_moving_is_deferred() {
             .then(|| Ok(TaskResult::Followed(Box::new(checkpoint.clone()))))
     });
     let job = cluster.model.state.job(JOB).expect("the job exists");
-    assert_eq!(job.phase, Phase::Following);
+    assert_eq!(job.phase(), Phase::Following);
     let plan = job.plan.as_ref().expect("a plan");
     assert_eq!(plan.final_sync_tables(), BTreeSet::from([TableNo(1)]));
 }
@@ -601,7 +608,7 @@ fn a_stale_table_is_synced_a_bounded_number_of_times_instead_of_reloaded() {
     let state = &cluster.model.state;
     assert_eq!(state.unsynced_tables(JOB), []);
     assert_eq!(state.jobs().count(), 1, "no reload was started");
-    let tasks = state.job(JOB).expect("the job exists").tasks();
+    let tasks = state.job(JOB).expect("the job exists").units.tasks();
     let parts = tasks.filter_map(|(_, task)| Some(task.kind.resync_part()?.table));
     assert_eq!(parts.collect::<BTreeSet<_>>(), BTreeSet::from([table]));
 }

@@ -3,7 +3,7 @@
 //! diff before committing.
 
 use common::base::error_code::{Code, ErrorClass, Failure};
-use common::base::id::{PartitionNo, TableNo, WorkerId};
+use common::base::id::{PartitionNo, TableNo, TaskNo, WorkerId};
 use common::cdc::{DriftMode, FollowMode};
 use common::protocol::lease::WorkUnit;
 use common::protocol::messages::WorkOrder;
@@ -78,7 +78,11 @@ fn an_archive_has_no_tasks_for_keys_and_indexes() {
         }
     });
     let job = model.state.job(JOB).expect("submitted");
-    let tasks: Vec<&str> = job.tasks().map(|(_, task)| task.kind.name()).collect();
+    let tasks: Vec<&str> = job
+        .units
+        .tasks()
+        .map(|(_, task)| task.kind.name())
+        .collect();
     let needed = [
         "inspect",
         "create",
@@ -88,7 +92,7 @@ fn an_archive_has_no_tasks_for_keys_and_indexes() {
         "verify",
         "resolve",
     ];
-    assert_eq!((job.phase, &tasks[..]), (Phase::Completed, &needed[..]));
+    assert_eq!((job.phase(), &tasks[..]), (Phase::Completed, &needed[..]));
     assert!(job.totals.iter().all(|table| table.indexed));
 }
 
@@ -131,7 +135,7 @@ fn table_is_verified_by_the_sum_of_target_range_digests() {
             _ => {}
         });
         let job = model.state.job(JOB).expect("submitted");
-        let failure = job.failure.as_ref().map(|failure| failure.code);
+        let failure = job.failure().map(|failure| failure.code);
         let expected = (extra > 0).then_some(Code::Differences);
         // A table whose early read-back differs is read again.
         assert_eq!(
@@ -326,12 +330,8 @@ fn parse_command(model: &ClusterModel, words: &[&str]) -> Command {
         }
         ["task", task, epoch, word] => {
             let lease = model.task_lease(parse_id(task), parse_id(epoch));
-            let kind = model.state.job(JOB).and_then(|job| {
-                job.tasks()
-                    .find(|(no, _)| no.0 == parse_id(task))
-                    .map(|(_, task)| task.kind.clone())
-            });
-            let kind = kind.expect("the task exists");
+            let units = &model.state.job(JOB).expect("the job exists").units;
+            let kind = units[TaskNo(parse_id(task))].kind.clone();
             let mut result = model.task_result(&kind, *word != "moved");
             if let (TaskResult::Compared(compared), "differs" | "busy") = (&mut result, *word) {
                 compared.at_target.rows += 1;
@@ -421,13 +421,15 @@ fn format_state(state: &State) -> Vec<String> {
     let job = state.job(JOB).expect("submitted");
     let mut lines = vec![format!(
         "{} {:?} redone {}",
-        job.phase, job.intent, job.redone
+        job.phase(),
+        job.intent,
+        job.units.redone()
     )];
     // Transcripts of CDC jobs show tasks but omit partitions.
     let partitions = if job.is_followed() {
         &Default::default()
     } else {
-        job.partitions()
+        job.units.partitions()
     };
     for (no, partition) in (0u32..).zip(partitions) {
         let stage = match &partition.stage {
@@ -453,7 +455,7 @@ fn format_state(state: &State) -> Vec<String> {
         };
         lines.push(format!("p{no} {} {stage}", partition.epoch));
     }
-    for (no, task) in job.tasks() {
+    for (no, task) in job.units.tasks() {
         let stage = match task.stage {
             TaskStage::Waiting { .. } => "waiting".to_owned(),
             TaskStage::Leased { worker } => format!("leased {worker}"),

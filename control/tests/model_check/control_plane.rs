@@ -106,7 +106,7 @@ impl ControlPlane {
         let lease = assign_task(&mut state, 1);
         let result = TaskResult::Done;
         apply(&mut state, vec![Command::RecordTask { lease, result }]);
-        let copying = state.job(JOB).map(|job| job.phase);
+        let copying = state.job(JOB).map(|job| job.phase());
         assert_eq!(copying, Some(Phase::Copying));
         let mut control = ControlPlane {
             states: Vec::new(),
@@ -210,7 +210,7 @@ impl ControlPlane {
         let job = self.states[state as usize]
             .job(JOB)
             .expect("the job exists");
-        job.partitions()[no as usize].epoch.0 as u8
+        job.units.partitions()[no as usize].epoch.0 as u8
     }
 
     fn intern(&mut self, state: State) -> u32 {
@@ -246,7 +246,7 @@ fn assign_task(state: &mut State, no: u32) -> Lease {
     let task = TaskNo(no);
     let job = JOB;
     apply(state, vec![Command::AssignTask { job, task, worker }]);
-    let found = state.job(JOB).and_then(|job| job.task(task));
+    let found = state.job(JOB).and_then(|job| job.units.task(task));
     let epoch = found.expect("the task exists").epoch;
     Lease {
         job,
@@ -336,7 +336,7 @@ fn complete_other_tasks(state: &mut State) {
             return;
         };
         let job = state.job(JOB).expect("the job exists");
-        let open = job.tasks().find_map(|(no, task)| {
+        let open = job.units.tasks().find_map(|(no, task)| {
             let errand = !matches!(task.kind, TaskKind::Resolve { .. });
             let open = matches!(
                 task.stage,
@@ -373,7 +373,7 @@ fn complete_other_tasks(state: &mut State) {
 }
 
 fn task_epoch(state: &State, no: TaskNo) -> u8 {
-    let task = state.job(JOB).and_then(|job| job.task(no));
+    let task = state.job(JOB).and_then(|job| job.units.task(no));
     task.map_or(0, |task| task.epoch.0 as u8)
 }
 
@@ -385,12 +385,12 @@ fn normalize_state(state: &State) -> (State, u128) {
     value["next_event"] = 0.into();
     let jobs = value["jobs"].as_object_mut().expect("jobs are a map");
     for job in jobs.values_mut() {
-        job["redone"] = 0.into();
-        for partition in job["partitions"].as_array_mut().expect("a list") {
+        job["units"]["redone"] = 0.into();
+        for partition in job["units"]["partitions"].as_array_mut().expect("a list") {
             partition[1] = 0.into();
             partition[2] = 0.into();
         }
-        for task in job["tasks"].as_array_mut().expect("a list") {
+        for task in job["units"]["tasks"].as_array_mut().expect("a list") {
             task["attempts"] = 0.into();
             if let Some(waiting) = task["stage"].get_mut("Waiting") {
                 waiting["not_before"] = 0.into();
@@ -407,17 +407,17 @@ fn normalize_state(state: &State) -> (State, u128) {
 fn summarize_state(state: &State) -> StateSummary {
     let job = state.job(JOB).expect("the job exists");
     let mut committed = [0; PARTITIONS];
-    for (no, partition) in job.partitions().iter().enumerate() {
+    for (no, partition) in job.units.partitions().iter().enumerate() {
         if let PartitionStage::Committed { txn, .. } = partition.stage {
             committed[no] = txn.0 as u8;
         }
     }
-    let epochs = job.partitions().iter().map(|p| p.epoch.0 as u8);
+    let epochs = job.units.partitions().iter().map(|p| p.epoch.0 as u8);
     let epoch_max = epochs.max().unwrap_or(0);
     let broken = state.check().into_iter().next();
     let endless = || ("liveness", "epochs increase without bound".to_owned());
     StateSummary {
-        phase: job.phase,
+        phase: job.phase(),
         committed,
         epoch_max,
         violation: broken

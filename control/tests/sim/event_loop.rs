@@ -353,7 +353,7 @@ impl Simulation {
             broken.extend(self.append(vec![command]));
         }
         // Resume a job that failed because of a fault, as an operator would.
-        let phase = self.cluster.state.jobs().next().map(|(_, job)| job.phase);
+        let phase = self.cluster.state.jobs().next().map(|(_, job)| job.phase());
         if phase == Some(Phase::Failed) && self.rng.chance(30) && !self.resync_failed_job() {
             self.repair_differences();
             self.set_intent(self.final_intent());
@@ -395,7 +395,7 @@ impl Simulation {
     /// Repairs the target if the job failed because verification found differences.
     fn repair_differences(&mut self) {
         let job = self.cluster.state.jobs().next();
-        let failure = job.and_then(|(_, job)| job.failure.as_ref());
+        let failure = job.and_then(|(_, job)| job.failure());
         self.log.repaired |= failure.is_some_and(|failure| failure.code == Code::Differences);
     }
 
@@ -415,10 +415,11 @@ impl Simulation {
         let Some((_, job)) = self.cluster.state.jobs().next() else {
             return Vec::new();
         };
-        if self.tables.len() != job.partitions().len() {
-            let count = job.partitions().len() as u32;
+        if self.tables.len() != job.units.partitions().len() {
+            let count = job.units.partitions().len() as u32;
             let table = |no| {
-                job.table_of(common::base::id::PartitionNo(no))
+                job.units
+                    .table_of(common::base::id::PartitionNo(no))
                     .map_or(0, |table| table.0)
             };
             self.tables = (0..count).map(table).collect();
@@ -428,8 +429,8 @@ impl Simulation {
                 .map(|spec| source_rows::partition_keys(&spec, self.bugs))
                 .collect();
         }
-        self.target.has_unique_index |= (Phase::Indexing..=Phase::Verifying).contains(&job.phase);
-        let ended = matches!(job.phase, Phase::Completed | Phase::Cancelled);
+        self.target.has_unique_index |= (Phase::Indexing..=Phase::Verifying).contains(&job.phase());
+        let ended = matches!(job.phase(), Phase::Completed | Phase::Cancelled);
         if ended && self.ended_at.is_none() {
             self.ended_at = Some(self.now);
         }

@@ -145,7 +145,10 @@ impl BugSet {
             else {
                 continue;
             };
-            let Some(partition) = state.job(ack.lease.job).and_then(|job| job.partition(no)) else {
+            let Some(partition) = state
+                .job(ack.lease.job)
+                .and_then(|job| job.units.partition(no))
+            else {
                 continue;
             };
             if partition.epoch != ack.lease.epoch
@@ -170,7 +173,7 @@ impl BugSet {
             return commands;
         }
         for (job, record) in state.active_jobs() {
-            for (task, held) in record.tasks() {
+            for (task, held) in record.units.tasks() {
                 if let TaskStage::Leased { worker } = held.stage {
                     commands.push(Command::AssignTask { job, task, worker });
                 }
@@ -194,12 +197,16 @@ impl BugSet {
                 }
             }
             if self.has(Bug::SnapshotLosesEpochs) {
-                for partition in job["partitions"].as_array_mut().into_iter().flatten() {
+                for partition in job["units"]["partitions"]
+                    .as_array_mut()
+                    .into_iter()
+                    .flatten()
+                {
                     partition[0] = 0.into();
                 }
             }
-            if self.has(Bug::SnapshotSkipsPhase) && job["phase"] == "Copying" {
-                job["phase"] = "Verifying".into();
+            if self.has(Bug::SnapshotSkipsPhase) && job["stage"] == "Copying" {
+                job["stage"] = "Verifying".into();
             }
         }
         if self.has(Bug::SnapshotLosesWorkers) {

@@ -52,11 +52,11 @@ impl JobStage {
         let Some((_, job)) = state.jobs().next() else {
             return Vec::new();
         };
-        if job.ending.is_some() {
+        if job.ending().is_some() {
             return vec![JobStage::Ending];
         }
         let mut moments = Vec::new();
-        match job.phase {
+        match job.phase() {
             Phase::Checking => moments.push(JobStage::Checking),
             Phase::Planning => moments.push(JobStage::Planning),
             Phase::Creating => moments.push(JobStage::Creating),
@@ -69,10 +69,10 @@ impl JobStage {
             let open = !matches!(task.stage, TaskStage::Done | TaskStage::Dropped);
             open && matches!(task.kind, TaskKind::Follow { .. })
         };
-        if job.tasks().any(|(_, task)| follows(task)) {
+        if job.units.tasks().any(|(_, task)| follows(task)) {
             moments.push(JobStage::Following);
         }
-        for partition in job.partitions() {
+        for partition in job.units.partitions() {
             match partition.stage {
                 PartitionStage::Prepared { .. } => moments.push(JobStage::Prepared),
                 PartitionStage::Committing { .. } => moments.push(JobStage::Committing),

@@ -5,7 +5,7 @@ use common::base::error_code::Code;
 use common::protocol::table_sync::SyncRequest;
 use common::schema::{KeyBound, KeyRange};
 use common::verify::TableRange;
-use control::state::{Command, Phase, State};
+use control::state::{Command, State};
 
 use crate::databases::source_rows::{KEYLESS_TABLE, is_in_range, table_of};
 use crate::event_loop::{SimEvent, Simulation};
@@ -79,9 +79,10 @@ impl IncidentPlan {
 impl Simulation {
     /// Schedules the first incident once the job has reached its stage.
     pub fn trigger_incidents(&mut self, stages: &[JobStage]) {
-        let has_position = self.cluster.state.jobs().any(|(_, job)| {
-            job.failed_in.unwrap_or(job.phase) >= Phase::Copying && job.secured.is_some()
-        });
+        let has_position =
+            self.cluster.state.jobs().any(|(_, job)| {
+                job.stage >= control::state::Stage::Copying && job.secured.is_some()
+            });
         let is_reached = |stage: &mut JobStage| has_position && stages.contains(stage);
         if self.incidents.stage.take_if(is_reached).is_some() {
             self.schedule_incident(1_500);
@@ -131,7 +132,7 @@ impl Simulation {
     /// to resume the job instead.
     pub fn resync_failed_job(&mut self) -> bool {
         let job = self.cluster.state.jobs().next();
-        let failure = job.and_then(|(_, job)| job.failure.as_ref());
+        let failure = job.and_then(|(_, job)| job.failure());
         let is_lost =
             failure.is_some_and(|it| matches!(it.code, Code::LogLost | Code::SourceOther));
         let resyncs = is_lost && !self.cancelled && self.rng.chance(800);

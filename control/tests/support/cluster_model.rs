@@ -195,7 +195,7 @@ impl ClusterModel {
         let Some(job) = self.state.job(JOB) else {
             return Vec::new();
         };
-        let partitions = (0u32..).zip(job.partitions());
+        let partitions = (0u32..).zip(job.units.partitions());
         partitions
             .filter(|(_, partition)| partition.stage.worker().is_some())
             .map(|(no, partition)| {
@@ -212,7 +212,8 @@ impl ClusterModel {
         let Some(job) = self.state.job(JOB) else {
             return Vec::new();
         };
-        job.tasks()
+        job.units
+            .tasks()
             .filter(|(_, task)| matches!(task.stage, TaskStage::Leased { .. }))
             .map(|(no, task)| {
                 (

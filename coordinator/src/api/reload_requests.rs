@@ -38,7 +38,7 @@ impl AdminService {
             }
             for (_, stream) in jobs.iter().filter_map(|id| state.stream_of(*id)) {
                 unknown = stream.unknown_patterns(&unknown);
-                resumes |= stream.phase == Phase::Failed;
+                resumes |= stream.phase() == Phase::Failed;
             }
         });
         let tables = patterns.clone();
@@ -102,12 +102,12 @@ impl AdminService {
         loop {
             let outcome = self.shared.consensus.with_state(|state| {
                 let job = state.job(reload)?;
-                let refusal = job.failure.clone();
+                let refusal = job.failure().cloned();
                 let refusal = refusal.filter(|it| it.code == Code::NoTableMatches);
                 if job.plan.is_some() || refusal.is_some() {
                     Some(Some((job.unplanned_patterns(patterns), refusal)))
                 } else {
-                    (!job.phase.is_ended()).then_some(None)
+                    (!job.phase().is_ended()).then_some(None)
                 }
             })?;
             if outcome.is_some() {

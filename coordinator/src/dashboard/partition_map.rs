@@ -41,14 +41,14 @@ pub(super) struct Cell {
 }
 
 pub(crate) fn partition_map(state: &State, job: &Job) -> PartitionMap {
-    let partitions_per_cell = job.partitions().len().div_ceil(CELLS_MAX).max(1);
+    let partitions_per_cell = job.units.partitions().len().div_ceil(CELLS_MAX).max(1);
     let mut map = PartitionMap {
         partitions_per_cell,
         ..PartitionMap::default()
     };
-    for (no, partition) in (0u32..).map(PartitionNo).zip(job.partitions()) {
+    for (no, partition) in (0u32..).map(PartitionNo).zip(job.units.partitions()) {
         let partition = match partition.stage {
-            PartitionStage::Grouped { head, .. } => job.partition(head).unwrap_or(partition),
+            PartitionStage::Grouped { head, .. } => job.units.partition(head).unwrap_or(partition),
             _ => partition,
         };
         let current = partition_state(partition);
@@ -61,7 +61,7 @@ pub(crate) fn partition_map(state: &State, job: &Job) -> PartitionMap {
         let starts_cell = (no.0 as usize).is_multiple_of(partitions_per_cell);
         let replaces = |cell: &mut Cell| !starts_cell && current < cell.state;
         if map.cells.pop_if(replaces).is_some() || starts_cell {
-            let table = job.plan.as_ref().zip(job.table_of(no));
+            let table = job.plan.as_ref().zip(job.units.table_of(no));
             map.cells.push(Cell {
                 partition: no,
                 state: current,

@@ -137,7 +137,7 @@ fn samples(state: &State, view: &ClusterView) -> Samples {
             let WorkUnit::Partition(no) = lease.unit else {
                 return false;
             };
-            let partition = job.partition(no).filter(|_| lease.job == id);
+            let partition = job.units.partition(no).filter(|_| lease.job == id);
             partition.is_some_and(|it| it.epoch == lease.epoch && it.stage.worker().is_some())
         });
         let rows = in_flight.map(|(_, progress)| progress.rows);
@@ -145,9 +145,9 @@ fn samples(state: &State, view: &ClusterView) -> Samples {
         let replication = replication(state, view, id).filter(|it| it.lag_ms.is_some());
         Sample {
             id,
-            phase: job.phase,
+            phase: job.phase(),
             intent: job.intent,
-            rows: (job.phase == Phase::Copying || !job.verdicts.is_empty())
+            rows: (job.phase() == Phase::Copying || !job.verdicts.is_empty())
                 .then(|| rows.chain(job.verdicts.iter().map(rows_compared)).sum()),
             changes_per_second: replication.as_ref().map(|it| it.applied_per_second.rows()),
             lag_ms: replication.and_then(|it| it.lag_ms),
@@ -165,7 +165,9 @@ fn rows_compared(verdict: &TableVerdict) -> u64 {
 
 /// Returns the status of the job's replication or, after a cutover, of its reverse replication.
 fn replication(state: &State, view: &ClusterView, id: JobId) -> Option<FollowStatus> {
-    let (id, _) = state.stream_of(id).filter(|(_, it)| !it.phase.is_ended())?;
+    let (id, _) = state
+        .stream_of(id)
+        .filter(|(_, it)| !it.phase().is_ended())?;
     status::replication_status(state, id, Some(view))
 }
 
@@ -254,9 +256,9 @@ fn last_verification(state: &State, parent: &JobStatus) -> Option<Verification> 
     Some(Verification {
         is_partial: is_sampled || job.verdicts.len() < tables(stream),
         job: job.spec.name.clone(),
-        phase: job.phase,
-        ended_at_ms: job.ended_at,
-        exit_code: job.phase.is_ended().then(|| status::exit_code(job)),
+        phase: job.phase(),
+        ended_at_ms: job.ended_at(),
+        exit_code: job.phase().is_ended().then(|| status::exit_code(job)),
         has_differences: status::has_differences(job),
     })
 }
@@ -335,7 +337,7 @@ fn summarize(state: &State, view: &ClusterView, mut status: JobStatus) -> JobSum
         let note = format!("{omitted} more notes are shown by `sterna status`");
         status.notes.push(note);
     }
-    let can_switch = |job: &&Job| matches!(job.phase, Phase::Following | Phase::CutOver);
+    let can_switch = |job: &&Job| matches!(job.phase(), Phase::Following | Phase::CutOver);
     let switchable = state.job(status.id).filter(can_switch);
     let parent = state.job(status.id).and_then(|job| {
         let reloads = job.spec.reload.as_ref().map(|reload| reload.of);
@@ -421,7 +423,7 @@ fn job_list(state: &State, view: &ClusterView) -> Vec<JobSummary> {
         { state.job_named(&job.spec.name) }.is_some_and(|(newest, _)| newest == *id)
     };
     let mut jobs: Vec<_> = state.jobs().filter(is_newest).collect();
-    let is_over = |job: &Job| matches!(job.phase, Phase::Completed | Phase::Cancelled);
+    let is_over = |job: &Job| matches!(job.phase(), Phase::Completed | Phase::Cancelled);
     jobs.sort_by_key(|(id, job)| (is_over(job), Reverse(*id)));
     let mut groups = BTreeSet::new();
     jobs.retain(|&(_, job)| owning_group(job).is_none_or(|name| groups.insert(name)));

@@ -110,7 +110,7 @@ pub(crate) fn known_differences(
 ) -> Option<(String, BTreeMap<String, u64>)> {
     let can_switch = matches!(status.phase, Phase::Following | Phase::CutOver);
     let (_, job) = state.stream_of(status.id).filter(|_| can_switch)?;
-    let all = Vec::from_iter(comparisons(state, job).filter(|it| it.phase == Phase::Completed));
+    let all = Vec::from_iter(comparisons(state, job).filter(|it| it.phase() == Phase::Completed));
     let oldest = all.iter().position(|it| status::has_differences(it))?;
     let (mut found_by, mut tables) = (None::<&String>, BTreeMap::<String, u64>::new());
     for (age, comparison) in all[oldest..].iter().rev().enumerate() {
@@ -133,8 +133,8 @@ pub(crate) fn is_replicating(state: &State, status: &JobStatus) -> bool {
             && status.authority.is_some()
             && !job.spec.target.is_archive()
             && job.intent != Intent::Cancel
-            && (job.phase == Phase::Following
-                || (job.phase == Phase::Failed && job.failed_in >= Some(Phase::Following)))
+            && (job.phase() == Phase::Following
+                || (job.phase() == Phase::Failed && job.stage >= control::state::Stage::Following))
     })
 }
 
@@ -157,7 +157,7 @@ fn table_context(state: &State, status: &JobStatus) -> TableContext {
         job: status.job.clone(),
         has_changes: is_replicating || (is_copied && is_counted),
         is_stopped: status.phase != Phase::Completed
-            && stream.is_none_or(|(_, job)| job.phase.is_ended() || job.intent != Intent::Run),
+            && stream.is_none_or(|(_, job)| job.phase().is_ended() || job.intent != Intent::Run),
         is_unreported: false,
         can_rewrite: is_replicating
             && !is_switching(status)

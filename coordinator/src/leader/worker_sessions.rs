@@ -238,7 +238,7 @@ impl LeaderState {
     ) {
         let detector = &mut self.detector;
         view.paces
-            .retain(|job, _| state.job(*job).is_some_and(|job| !job.phase.is_ended()));
+            .retain(|job, _| state.job(*job).is_some_and(|job| !job.phase().is_ended()));
         view.workers.retain(|worker, _| {
             let stays = state.worker(*worker).is_some();
             if !stays {

@@ -108,16 +108,13 @@ impl ConditionMonitor {
 
 impl Body {
     fn new(event: NotifyEvent, name: &str, job: &Job, at_ms: Millis, text: &str) -> Body {
-        let failure = job
-            .failure
-            .as_ref()
-            .filter(|_| event == NotifyEvent::Failed);
+        let failure = job.failure().filter(|_| event == NotifyEvent::Failed);
         Body {
             api_version: API_VERSION,
             event,
             job: name.to_owned(),
             uid: job.uid.to_string(),
-            phase: job.phase,
+            phase: job.phase(),
             at_ms,
             code: failure.map(|failure| failure.code),
             text: format!("Sterna job {name} {text}. Details: `sterna status -j {name}`"),
@@ -143,7 +140,7 @@ fn observe_group<'a>(
     view: &ClusterView,
 ) -> Option<(&'a str, Condition)> {
     let is_running =
-        job.spec.purpose.is_migration() && job.spec.reload.is_none() && !job.phase.is_ended();
+        job.spec.purpose.is_migration() && job.spec.reload.is_none() && !job.phase().is_ended();
     let group = job.group().filter(|_| is_running)?;
     let is_shared = match event {
         NotifyEvent::CaughtUp | NotifyEvent::Differences => true,
@@ -159,7 +156,7 @@ fn observe_group<'a>(
         None => Some(member),
     });
     // A member that has ended sends its own events.
-    let conditions = peers.map(|peer| match peer.1.phase.is_ended() {
+    let conditions = peers.map(|peer| match peer.1.phase().is_ended() {
         true => Condition::Unknown,
         false => observe(event, state, peer, view),
     });
@@ -185,7 +182,7 @@ fn observe(
     let condition = match event {
         NotifyEvent::Failed => failure(job).or_else(|| unfit_rows(job)),
         NotifyEvent::Differences => differences(job),
-        _ if job.phase.is_ended() => None,
+        _ if job.phase().is_ended() => None,
         NotifyEvent::Stalled => stall(state, id, job, view),
         // A table reload catches up as part of its own work.
         NotifyEvent::CaughtUp if job.spec.reload.is_some() => None,
@@ -197,16 +194,16 @@ fn observe(
 
 fn failure(job: &Job) -> Option<Condition> {
     // A table reload that fails is cancelled, because it cannot be resumed.
-    let is_failed_reload = job.spec.reload.is_some() && job.phase == Phase::Cancelled;
-    let failure = job.failure.as_ref();
-    let code = { failure.filter(|_| job.phase == Phase::Failed || is_failed_reload) }?.code;
+    let is_failed_reload = job.spec.reload.is_some() && job.phase() == Phase::Cancelled;
+    let failure = job.failure();
+    let code = { failure.filter(|_| job.phase() == Phase::Failed || is_failed_reload) }?.code;
     let text = format!("has failed: [{code}] {}", code.title());
     Some(Condition::Occurred(job.phase_since, text))
 }
 
 fn unfit_rows(job: &Job) -> Option<Condition> {
     let text = "cannot replicate a row, which prevents a switch until the row is corrected";
-    (job.spec.reverse.is_some() && job.phase == Phase::Following).then(|| {
+    (job.spec.reverse.is_some() && job.phase() == Phase::Following).then(|| {
         if job.has_unfit_tables() {
             Condition::Present(text.to_owned())
         } else {
@@ -217,7 +214,7 @@ fn unfit_rows(job: &Job) -> Option<Condition> {
 
 fn differences(job: &Job) -> Option<Condition> {
     let at = match &job.cutover {
-        Some(attempt) if !job.phase.is_ended() => attempt.asked_at,
+        Some(attempt) if !job.phase().is_ended() => attempt.asked_at,
         _ => job.phase_since,
     };
     let text = "found differences between source and target";
@@ -236,7 +233,7 @@ fn stall(state: &State, id: JobId, job: &Job, view: &ClusterView) -> Option<Cond
 }
 
 fn caught_up(job: &Job, follow: &FollowStatus) -> Condition {
-    if job.phase == Phase::Following && follow.in_sync {
+    if job.phase() == Phase::Following && follow.in_sync {
         Condition::Present("has caught up with its source".to_owned())
     } else {
         Condition::Absent

@@ -79,7 +79,7 @@ fn skip_early_work(job: &mut Document) {
 /// The range tasks of a repair job wrote the rows. A table sync does that now, and they compare
 /// afterward. The ranges that are repaired keep their results.
 fn restart_repair(job: &mut Document) {
-    let is_repairing = |field: &str| job[field].as_str() == Some("repairing");
+    let is_repairing = |field: &str| job[field].as_str() == Some("Repairing");
     let is_running = is_repairing("phase") && job["ending"].is_nil();
     let has_failed = is_repairing("failed_in") && job["unfinished"].is_nil();
     let is_dry_run = job["spec"]["purpose"]["repair"]["dry_run"].as_bool() != Some(false);
@@ -99,7 +99,7 @@ fn restart_repair(job: &mut Document) {
     });
     if is_running {
         // A job takes its next step when a task ends, and this one is idempotent.
-        job.set_field("phase", "creating".into());
+        job.set_field("phase", "Creating".into());
         add_task(job, "create".into());
     }
 }

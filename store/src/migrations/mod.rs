@@ -4,6 +4,7 @@
 //! their own readers, so a migration need not give the same result in every release.
 
 mod format1_extensions;
+mod format1_job_layout;
 mod format1_job_values;
 mod format1_scheduling;
 mod from_format1;

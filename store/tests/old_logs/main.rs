@@ -147,13 +147,21 @@ fn assert_history_is_kept(old: &Value, state: &State, place: &str) {
 fn assert_job_is_kept(old: &Value, job: &Job, place: &str) {
     assert_kept(&old["uid"], &job.uid, place);
     assert_kept(&old["intent"], &job.intent, place);
-    assert_kept(&old["ending"], &job.ending, place);
-    assert_kept(&old["failure"], &job.failure, place);
+    assert_kept(&old["ending"], &job.ending(), place);
+    assert_kept(&old["failure"], &job.failure(), place);
     assert_kept(&old["totals"], &job.totals, place);
     assert_kept(&old["secured"], &job.secured, place);
-    let is_restarted_repair = old["phase"] == "repairing".into() && job.phase == Phase::Creating;
-    if !is_restarted_repair {
-        assert_kept(&old["phase"], &job.phase, place);
+    // The range tasks of earlier releases wrote the rows, which a sync must do now.
+    let is_old_repair = old["phase"] == "Repairing".into()
+        && old["ending"].is_nil()
+        && old["plan"]["strategy"]["syncs_tables"].is_nil()
+        && old["spec"]["purpose"]["repair"]["dry_run"] == false.into();
+    match is_old_repair {
+        true => assert_eq!(job.phase(), Phase::Creating, "{place}"),
+        false => assert_kept(&old["phase"], &job.phase(), place),
+    }
+    if job.phase() == Phase::Failed {
+        assert_kept(&old["failed_in"], &job.stage, place);
     }
     let active_side = old["authority"].as_str().unwrap_or("source");
     assert_kept(&active_side.into(), &job.authority, place);
@@ -163,10 +171,10 @@ fn assert_job_is_kept(old: &Value, job: &Job, place: &str) {
     // A partition's stage includes its commit decision.
     assert_kept(
         &old["partitions"],
-        &Vec::from_iter(job.partitions().iter()),
+        &Vec::from_iter(job.units.partitions().iter()),
         place,
     );
-    let mut tasks = job.tasks();
+    let mut tasks = job.units.tasks();
     for old_task in items(&old["tasks"]) {
         let (_, task) = tasks.next().expect("no task number is used again");
         assert_kept(&old_task["epoch"], &task.epoch, place);

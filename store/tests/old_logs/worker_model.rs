@@ -52,11 +52,11 @@ pub fn run_to_end(state: State) {
     }
     for (id, job) in model.state.jobs() {
         let has_ended = match must_complete.contains(&id) {
-            true => job.phase == Phase::Completed,
-            false => job.phase.is_ended(),
+            true => job.phase() == Phase::Completed,
+            false => job.phase().is_ended(),
         };
         let last_events = Vec::from_iter(model.state.events_after(0).rev().take(8));
-        let (phase, failure) = (job.phase, &job.failure);
+        let (phase, failure) = (job.phase(), &job.failure());
         assert!(has_ended, "{id} is {phase}: {failure:?}\n{last_events:#?}");
     }
 }
@@ -64,7 +64,10 @@ pub fn run_to_end(state: State) {
 /// Excludes the jobs that end with their parent, are being cancelled, have a table that cannot be
 /// reloaded, or come from a snapshot file, which the modeled databases do not match.
 fn must_complete(job: &Job) -> bool {
-    let is_restored = job.tasks().any(|(_, it)| it.kind == TaskKind::Reconcile);
+    let is_restored = job
+        .units
+        .tasks()
+        .any(|(_, it)| it.kind == TaskKind::Reconcile);
     job.spec.reload.is_none()
         && job.spec.reverse.is_none()
         && job.intent != Intent::Cancel
@@ -75,17 +78,17 @@ fn must_complete(job: &Job) -> bool {
 /// Resumes each job once, lets cutovers proceed, and completes the jobs that replicate.
 fn act_as_operator(model: &mut ClusterModel, resumed: &mut BTreeSet<JobId>) {
     let command_for = |(id, job): (JobId, &Job)| {
-        let is_stopped = job.phase == Phase::Failed || job.intent == Intent::Pause;
+        let is_stopped = job.phase() == Phase::Failed || job.intent == Intent::Pause;
         let attempt = job.cutover.as_ref().filter(|it| !it.step.is_over());
         Some(match attempt.map(|it| (it.step, it.round)) {
-            _ if is_stopped && job.ending.is_none() && resumed.insert(id) => Command::SetIntent {
+            _ if is_stopped && job.ending().is_none() && resumed.insert(id) => Command::SetIntent {
                 job: id,
                 intent: Intent::Run,
             },
             Some((CutoverStep::Nearing, round)) => Command::StopWrites { job: id, round },
             Some((CutoverStep::Closing, _)) => Command::StoppedByHand { job: id },
             Some((CutoverStep::Ready, round)) => Command::SwitchAuthority { job: id, round },
-            None if matches!(job.phase, Phase::Following | Phase::CutOver) && !job.complete => {
+            None if matches!(job.phase(), Phase::Following | Phase::CutOver) && !job.complete => {
                 let lift = false;
                 Command::Complete { job: id, lift }
             }
@@ -145,8 +148,9 @@ fn run_directive(model: &mut ClusterModel, lease: Lease, order: WorkOrder) -> bo
 /// The result of an earlier unit in the same round may have revoked the lease.
 fn is_leased(job: &Job, lease: Lease) -> bool {
     match lease.unit {
-        WorkUnit::Task(no) => job.leased_tasks().any(|(leased, _)| leased == no),
+        WorkUnit::Task(no) => job.units.leased_tasks().any(|(leased, _)| leased == no),
         WorkUnit::Partition(no) => job
+            .units
             .partition(no)
             .is_some_and(|it| it.stage.worker().is_some()),
     }
@@ -154,7 +158,7 @@ fn is_leased(job: &Job, lease: Lease) -> bool {
 
 /// The source's rows are counted last, so that the model can report the rows that were copied.
 fn keeps_running(job: &Job, task: &TaskKind) -> bool {
-    let is_copying = (job.committed() as usize) < job.partitions().len();
+    let is_copying = (job.units.committed() as usize) < job.units.partitions().len();
     task.is_endless()
         || matches!(task, TaskKind::RetainLog(_))
         || matches!(task.snapshot(), Some(SnapshotTask::Hold(_)))
@@ -302,7 +306,9 @@ fn snapshot_result(job: &Job, task: &SnapshotTask) -> TaskResult {
         }),
         SnapshotTask::Probe { .. } => SnapshotResult::Probed(SourceActivity::Unchanged),
         SnapshotTask::Recheck { partition, .. } => {
-            return TaskResult::Digested(job.partition(*partition).expect("planned").digest());
+            return TaskResult::Digested(
+                job.units.partition(*partition).expect("planned").digest(),
+            );
         }
         SnapshotTask::Discard { .. } => return TaskResult::Done,
     })

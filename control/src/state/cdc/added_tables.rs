@@ -25,7 +25,7 @@ impl State {
         let applies = failure.code == Code::TargetNotEmpty
             && failure.table.is_some()
             && job.plan.is_none()
-            && job.ending.is_none();
+            && job.ending().is_none();
         let Some(parent) = job.spec.staging().filter(|_| applies).map(|it| it.of) else {
             return false;
         };
@@ -68,7 +68,7 @@ impl State {
             return;
         };
         let (notes, mut claimed) = (job.rewrite_notes(), Vec::new());
-        let has_written = job.partitions().iter().any(|it| {
+        let has_written = job.units.partitions().iter().any(|it| {
             matches!(
                 it.stage,
                 PartitionStage::Committing { .. } | PartitionStage::Committed { .. }

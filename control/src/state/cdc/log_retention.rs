@@ -18,9 +18,10 @@ impl Job {
             return;
         };
         // After the replay, a job that ends by itself needs the log only to explain mismatches.
-        let is_required =
-            self.phase == Phase::Copying || plan.follow == FollowMode::Live || self.is_resyncing();
-        let has_bulk_work = match self.phase {
+        let is_required = self.phase() == Phase::Copying
+            || plan.follow == FollowMode::Live
+            || self.is_resyncing();
+        let has_bulk_work = match self.phase() {
             Phase::Copying | Phase::Indexing => !self.spec.has_rows() || self.is_resyncing(),
             Phase::Following => self
                 .resync_status()
@@ -56,17 +57,17 @@ impl Job {
             apart: self.apart.clone(),
             is_required,
         };
-        self.add_task(TaskKind::RetainLog(Box::new(task)));
+        self.units.add_task(TaskKind::RetainLog(Box::new(task)));
     }
 
     pub(crate) fn stop_log_retention(&mut self) {
         if let Some(no) = self.log_retention_task() {
-            self.set_task_stage(no, TaskStage::Dropped);
+            self.units.set_task_stage(no, TaskStage::Dropped);
         }
     }
 
     pub(crate) fn log_retention_task(&self) -> Option<TaskNo> {
-        let mut open = self.leased_tasks().chain(self.waiting_tasks());
+        let mut open = self.units.leased_tasks().chain(self.units.waiting_tasks());
         open.find_map(|(no, task)| task.kind.is_background().then_some(no))
     }
 }

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use crate::state::table::transition::ReloadEvent;
 use crate::state::{Applied, EventKind, Intent, Job, Phase, Rejected, State, Task, TaskStage};
 use common::base::error_code::{Code, Failure};
-use common::base::id::{JobId, Millis, TableNo, WorkerId};
-use common::base::limits::{FINAL_SCHEMA_CHECKS_MAX, FOLLOW_STEADY_MS};
+use common::base::id::{JobId, TableNo, WorkerId};
+use common::base::limits::FINAL_SCHEMA_CHECKS_MAX;
 use common::cdc::{Checkpoint, StartPosition};
 use common::cutover::schema_changes;
 use common::plan::Plan;
@@ -26,7 +26,7 @@ impl State {
         lift: bool,
     ) -> Result<Applied, Rejected> {
         self.job_mut(id)?.check_reconciled()?;
-        if self.job_mut(id)?.phase == Phase::CutOver {
+        if self.job_mut(id)?.phase() == Phase::CutOver {
             let applied = self.complete_after_cutover(id, lift)?;
             if let Ok(job) = self.job_mut(id) {
                 job.expire_server_pins();
@@ -35,10 +35,10 @@ impl State {
         }
         let job = self.job_mut(id)?;
         let refused = |what: String| Err(Rejected::WrongState(what));
-        if job.phase.is_ended() {
-            return refused(format!("the job is {}", job.phase));
+        if job.phase().is_ended() {
+            return refused(format!("the job is {}", job.phase()));
         }
-        if job.intent == Intent::Cancel || job.ending.is_some() {
+        if job.intent == Intent::Cancel || job.ending().is_some() {
             return refused("the job is ending".to_owned());
         }
         let follow = job
@@ -72,7 +72,7 @@ impl State {
             self.stop_continuous_cdc(id);
         }
         self.log(Some(id), EventKind::CompletionAsked);
-        if self.jobs[&id].phase == Phase::Following {
+        if self.jobs[&id].phase() == Phase::Following {
             self.advance(id);
         }
         Ok(Applied::Done)
@@ -84,15 +84,16 @@ impl State {
         let now = self.now;
         let job = self.existing_job(id);
         let mut released = Vec::new();
-        for no in job.index.tasks.iter().collect::<Vec<_>>() {
-            let task = &job.tasks[no.0 as usize];
+        for no in job.units.index().tasks.iter().collect::<Vec<_>>() {
+            let task = &job.units[no];
             let held = match task.stage {
                 TaskStage::Leased { worker } => owner.is_none_or(|owner| owner == worker),
                 _ => false,
             };
             if held && matches!(task.kind, TaskKind::Follow { .. } | TaskKind::RetainLog(_)) {
                 released.push((no.to_string(), task.epoch));
-                job.set_task_stage(no, TaskStage::Waiting { not_before: now });
+                job.units
+                    .set_task_stage(no, TaskStage::Waiting { not_before: now });
             }
         }
         for (unit, epoch) in released {
@@ -124,7 +125,7 @@ impl State {
         let job = self.existing_job(lease.job);
         let table = match lease.unit {
             WorkUnit::Partition(no) => job.failed_table(no, &failure),
-            WorkUnit::Task(no) => job.task(no).and_then(|task| task.kind.table()),
+            WorkUnit::Task(no) => job.units.task(no).and_then(|task| task.kind.table()),
         };
         let plan = job.plan.as_ref().filter(|_| job.spec.reload.is_some());
         let reloaded = plan.and_then(|plan| plan.tables.get(table?.0 as usize));
@@ -132,10 +133,7 @@ impl State {
         let mut failure = self.annotate_failure(lease, failure);
         // A failed reload ends, so only the failure tells its parent job the table.
         failure.table = failure.table.or(reloaded);
-        self.fail(lease.job, failure);
-        if let Some(job) = self.jobs.get_mut(&lease.job) {
-            job.failed_on = table.filter(|_| job.failure.is_some());
-        }
+        self.fail_on_table(lease.job, failure, table);
     }
 
     /// Adds context to a work unit's failure: a reload remedy for work on one table, or what
@@ -147,7 +145,7 @@ impl State {
         let (kind, table) = match lease.unit {
             WorkUnit::Partition(no) => (None, job.failed_table(no, &failure)),
             WorkUnit::Task(no) => {
-                let kind = job.task(no).map(|task| &task.kind);
+                let kind = job.units.task(no).map(|task| &task.kind);
                 (kind, kind.and_then(TaskKind::table))
             }
         };
@@ -166,15 +164,6 @@ impl State {
             ));
         }
         failure
-    }
-}
-
-impl Task {
-    /// Returns whether a CDC task ran long enough for its failure count to be reset. Occasional
-    /// failures over days must not stop the job.
-    pub(crate) fn has_run_steadily(&self, now: Millis) -> bool {
-        let ran_ms = now.since(self.assigned_at);
-        matches!(self.kind, TaskKind::Follow { .. }) && ran_ms >= FOLLOW_STEADY_MS
     }
 }
 
@@ -211,7 +200,10 @@ impl Job {
 
     /// Returns whether CDC setup was attempted on the source, successfully or not.
     pub(crate) fn has_attempted_cdc_setup(&self) -> bool {
-        self.tasks.iter().any(|task| task.kind == TaskKind::Secure)
+        self.units
+            .task_list()
+            .iter()
+            .any(|task| task.kind == TaskKind::Secure)
     }
 
     /// Adds a task that drops any triggers and events already created on the target, before
@@ -223,9 +215,9 @@ impl Job {
             self.authority.is_source() && !self.is_cutting_over() && !self.has_legacy_plan();
         if may_remove
             && self.plan.as_deref().is_some_and(has_writers)
-            && self.tasks.iter().any(has_started)
+            && self.units.task_list().iter().any(has_started)
         {
-            self.add_task(TaskKind::TakeBack);
+            self.units.add_task(TaskKind::TakeBack);
         }
     }
 
@@ -241,9 +233,9 @@ impl Job {
     /// found new, dropped or altered tables. It does not if the reload of an existing table has failed.
     pub(crate) fn recovers_from_drift(&self, failure: &Failure) -> bool {
         let is_check = |task: &&Task| matches!(task.kind, TaskKind::Catalogue { .. });
-        let checks = self.tasks.iter().filter(is_check).count();
+        let checks = self.units.task_list().iter().filter(is_check).count();
         failure.code == Code::SchemaDrift
-            && self.phase == Phase::Verifying
+            && self.phase() == Phase::Verifying
             && self.spec.drift == DriftMode::Apply
             && self
                 .not_reloaded
@@ -263,7 +255,7 @@ impl Job {
     /// Adds the task that establishes the CDC start position, unless there already is one.
     pub(crate) fn add_cdc_setup(&mut self) {
         if self.is_followed() && self.secured.is_none() && !self.is_resyncing() {
-            self.add_task(TaskKind::Secure);
+            self.units.add_task(TaskKind::Secure);
         }
     }
 
@@ -277,7 +269,7 @@ impl Job {
             if self.is_final_in_archive(table) {
                 self.totals[table.0 as usize].indexed = true;
             } else if !self.skips_table(table) {
-                self.add_task(TaskKind::Index { table });
+                self.units.add_task(TaskKind::Index { table });
             }
         }
     }
@@ -303,6 +295,7 @@ impl Job {
         }
         // After a table swap, the job must catch up again.
         let last = self
+            .units
             .live_tasks()
             .filter(|task| task.kind.moves_target())
             .last();
@@ -315,14 +308,14 @@ impl Job {
         if self.add_final_sync_step() {
             return true;
         }
-        let last = self.live_tasks().last();
+        let last = self.units.live_tasks().last();
         match last.map(|task| task.kind.first_member()) {
             // AUTO_INCREMENT values have advanced since they were first set.
             Some(TaskKind::Follow { .. } | TaskKind::Resync(_)) => {
-                let before = self.tasks.len();
+                let before = self.units.task_list().len();
                 self.add_for_tables(|table| TaskKind::Index { table });
                 // The source may have dropped every table.
-                self.tasks.len() > before || self.add_final_objects()
+                self.units.task_list().len() > before || self.add_final_objects()
             }
             // Foreign keys come after indexes, because a referenced unique index may be new.
             Some(TaskKind::Index { .. }) => {
@@ -336,7 +329,8 @@ impl Job {
     /// Adds tasks for the foreign keys that appeared during replication or were postponed while a
     /// table was suspended. Returns false if there are none.
     pub(crate) fn add_final_foreign_keys(&mut self) -> bool {
-        let swapped = { self.live_tasks() }.any(|task| matches!(task.kind, TaskKind::Join(_)));
+        let swapped =
+            { self.units.live_tasks() }.any(|task| matches!(task.kind, TaskKind::Join(_)));
         let altered =
             { self.followed.as_ref() }.is_some_and(|checkpoint| !checkpoint.altered.is_empty());
         let may_have_new = altered && !self.has_legacy_plan() && self.spec.creates_objects();
@@ -351,17 +345,17 @@ impl Job {
         else {
             return false;
         };
-        let before = self.tasks.len();
+        let before = self.units.task_list().len();
         let postponed = plan.tables_with_postponed_keys();
         for (table, planned) in (0u32..).map(TableNo).zip(&plan.tables) {
             let has_keys = !planned.target.foreign_keys.is_empty() && !postponed.contains(&table);
             // Skip tables that were dropped or renamed on the source, since another table may now
             // use their constraint names.
             if has_keys && !self.skips_table(table) {
-                self.add_task(TaskKind::ForeignKeys { table });
+                self.units.add_task(TaskKind::ForeignKeys { table });
             }
         }
-        self.tasks.len() > before
+        self.units.task_list().len() > before
     }
 
     /// Adds the tasks that create non-table objects, unless the job only applies changes.
@@ -370,7 +364,7 @@ impl Job {
     }
 
     fn has_follow(&self, to: CdcStopPoint) -> bool {
-        self.live_tasks().any(|task| task.kind.is_follow(to))
+        self.units.live_tasks().any(|task| task.kind.is_follow(to))
     }
 
     pub(crate) fn add_follow(&mut self, to: CdcStopPoint) -> bool {
@@ -381,7 +375,7 @@ impl Job {
         self.stop_log_retention();
         let unreplicated = self.apart.clone();
         let closely = self.closely;
-        self.add_task(TaskKind::Follow {
+        self.units.add_task(TaskKind::Follow {
             from,
             to,
             apart: unreplicated,

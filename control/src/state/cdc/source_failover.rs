@@ -9,7 +9,7 @@
 //! The next table sync checks the rest: definitions, and the results of earlier syncs and reloads.
 
 use crate::state::table::transition::ReloadEvent;
-use crate::state::{Applied, Ending, EventKind, Job, PartitionStage, Phase, Rejected, State};
+use crate::state::{Applied, EventKind, Job, PartitionStage, Phase, Rejected, State};
 use common::base::error_code::{Code, Failure};
 use common::base::id::{JobId, Millis, PartitionNo};
 use common::base::remedy::Remedy;
@@ -33,7 +33,7 @@ impl State {
         };
         self.jobs
             .get(&lease.job)
-            .is_some_and(|job| job.ending.is_none())
+            .is_some_and(|job| job.ending().is_none())
             && self.cutover_owner(id).is_none()
             && self
                 .jobs
@@ -78,7 +78,7 @@ impl State {
         }
         self.invalidate_verifications(id);
         self.stop_reading(id);
-        self.restart_phase(id, self.jobs[&id].phase);
+        self.restart_stage(id, self.jobs[&id].stage);
         Ok(Applied::Done)
     }
 
@@ -109,17 +109,14 @@ impl State {
         let reload = self.reload_of(id);
         let reload = reload.map(|(reload, job)| (reload, job.spec.include.clone()));
         let job = self.existing_job(id);
-        for no in (0..job.partitions.len() as u32).map(PartitionNo) {
-            if matches!(
-                job.partitions[no.0 as usize].stage,
-                PartitionStage::Leased { .. }
-            ) {
-                job.unassign_partition(no, now);
+        for no in (0..job.units.partitions().len() as u32).map(PartitionNo) {
+            if matches!(job.units[no].stage, PartitionStage::Leased { .. }) {
+                job.units.unassign_partition(no, now);
             }
         }
         if let Some((reload, patterns)) = reload {
             job.record_reload_event(ReloadEvent::Queued(patterns));
-            self.end_job(reload, Ending::Cancelled);
+            self.cancel_job(reload);
         }
     }
 
@@ -129,7 +126,7 @@ impl State {
             let cause = task.cause.clone();
             self.log(Some(id), EventKind::SourceFailedOver { cause });
         }
-        self.restart_phase(id, self.jobs[&id].phase);
+        self.restart_stage(id, self.jobs[&id].stage);
     }
 }
 
@@ -143,8 +140,8 @@ impl Job {
         let recent = self.failover.recent.iter();
         let is_flapping =
             recent.filter(|at| now.since(**at) < FLAPPING_MS).count() >= FAILOVERS_MAX;
-        (Phase::Copying..=Phase::Verifying).contains(&self.phase)
-            && self.ending.is_none()
+        (Phase::Copying..=Phase::Verifying).contains(&self.phase())
+            && self.ending().is_none()
             && self.restored.is_none()
             && !is_flapping
     }
@@ -165,9 +162,9 @@ impl Job {
     }
 
     fn can_fail_over(&self) -> bool {
-        let has_unknown_reads = self.phase == Phase::Copying
+        let has_unknown_reads = self.phase() == Phase::Copying
             && self.failover.read_until.is_none()
-            && self.partitions.iter().any(|partition| {
+            && self.units.partitions().iter().any(|partition| {
                 !matches!(
                     partition.stage,
                     PartitionStage::Waiting
@@ -194,11 +191,12 @@ impl Job {
     pub(crate) fn add_source_pinning(&mut self) -> bool {
         match (&self.failover.cause, &self.secured) {
             (Some(cause), Some(from)) => {
-                self.add_task(TaskKind::FailOver(Box::new(FailoverTask {
-                    from: from.clone(),
-                    read_until: self.failover.read_until.clone(),
-                    cause: cause.clone(),
-                })))
+                self.units
+                    .add_task(TaskKind::FailOver(Box::new(FailoverTask {
+                        from: from.clone(),
+                        read_until: self.failover.read_until.clone(),
+                        cause: cause.clone(),
+                    })))
             }
             _ if self.is_starting_resync() => self.add_resync_start(),
             _ => return false,

@@ -11,10 +11,10 @@ use std::sync::Arc;
 use crate::state::table::record::SyncEvent;
 use crate::state::table::transition::{ReloadEvent, TableEvent};
 use crate::state::{
-    Applied, Ending, EventKind, Intent, Job, Phase, Rejected, State, Task, TaskStage,
+    Applied, EventKind, Intent, Job, Phase, Rejected, Stage, State, Task, TaskStage,
 };
 use common::base::error_code::{Code, Failure};
-use common::base::id::{JobId, Millis, TaskNo};
+use common::base::id::{JobId, Millis};
 use common::base::limits::{RELOAD_CAUGHT_UP_MS, RELOAD_ROUNDS_MAX, RELOADS_IN_A_ROW_MAX};
 use common::cdc::refresh_planned_objects;
 use common::plan::Plan;
@@ -45,7 +45,10 @@ impl State {
         job.check_reconciled()?;
         let refused = |what: String| Err(Rejected::WrongState(what));
         if job.plan.is_none() {
-            return refused(format!("the job is {} and has copied no table", job.phase));
+            return refused(format!(
+                "the job is {} and has copied no table",
+                job.phase()
+            ));
         }
         if !job.is_followed() || job.spec.reload.is_some() || has_fixed_tables {
             let what = "tables can be reloaded only in a CDC job, and after a cutover only if \
@@ -60,23 +63,21 @@ impl State {
             return Err(Rejected::Refused(Job::shared_table_failure()));
         }
         refuse_exempt_tables(job, &tables)?;
-        if job.intent == Intent::Cancel || job.ending.is_some() {
+        if job.intent == Intent::Cancel || job.ending().is_some() {
             return refused("the job is ending".to_owned());
         }
-        let is_copied = job.committed() as usize == job.partitions().len();
+        let is_copied = job.units.committed() as usize == job.units.partitions().len();
         // The uncopied partitions of these tables are then skipped.
-        let can_resume = is_copied || job.failed_in == Some(Phase::Copying);
+        let can_resume = is_copied || job.stage == Stage::Copying;
         if is_cutting_over {
             return refused("a cutover of the job is in progress".to_owned());
         }
-        match job.phase {
+        match job.phase() {
             Phase::Following => job.record_reload_event(ReloadEvent::Queued(tables)),
             Phase::Failed if can_resume => {
                 job.queue_reload(tables, "a reload was requested");
                 // Any verification done so far must be repeated.
-                if job.failed_in >= Some(Phase::Following) {
-                    job.failed_in = Some(Phase::Following);
-                }
+                job.stage = job.stage.min(Stage::Following);
                 job.intent = Intent::Run;
                 self.resume(id);
             }
@@ -113,7 +114,7 @@ impl State {
         let job = self.existing_job(id);
         if busy
             || job.spec.has_fixed_tables()
-            || job.phase != Phase::Following
+            || job.phase() != Phase::Following
             || job.intent == Intent::Cancel
             || job.awaits_source()
             || job.is_resyncing()
@@ -163,7 +164,7 @@ impl State {
             tables: spec.include.clone(),
         };
         let mut reload = Job::new(uid, spec, now);
-        reload.begin_phase();
+        reload.begin_stage();
         self.next_job = number;
         self.jobs.insert(JobId(number), reload);
         self.log(Some(id), kind);
@@ -210,7 +211,7 @@ impl State {
             return self.fail(id, failure);
         }
         let is_replay = |task: &&Task| task.kind.is_follow(CdcStopPoint::Now);
-        let starts: Vec<Millis> = { job.live_tasks().filter(is_replay) }
+        let starts: Vec<Millis> = { job.units.live_tasks().filter(is_replay) }
             .map(|task| task.assigned_at)
             .collect();
         let rounds = starts.len();
@@ -230,7 +231,7 @@ impl State {
         let Some(parent) = job.spec.reload.as_ref().map(|reload| reload.of) else {
             return;
         };
-        let waits = |job: &Job| job.phase == Phase::Following && job.ending.is_none();
+        let waits = |job: &Job| job.phase() == Phase::Following && job.ending().is_none();
         if self.jobs.get(&parent).is_some_and(waits) {
             self.stop_continuous_cdc(parent);
             self.advance(parent);
@@ -239,14 +240,8 @@ impl State {
 
     /// Drops the job's continuous CDC task.
     pub(crate) fn stop_continuous_cdc(&mut self, id: JobId) {
-        let job = self.existing_job(id);
-        let endless: Vec<TaskNo> = { job.tasks() }
-            .filter(|(_, task)| task.kind.is_endless())
-            .map(|(no, _)| no)
-            .collect();
-        for no in endless {
-            job.set_task_stage(no, TaskStage::Dropped);
-        }
+        let units = &mut self.existing_job(id).units;
+        units.drop_matching_tasks(|task| task.kind.is_endless());
     }
 
     /// Adds the table swap task if the job's reload is ready for it.
@@ -254,11 +249,12 @@ impl State {
         let Some((reload_id, reload)) = self.reload_of(id) else {
             return false;
         };
-        let waits = reload.phase == Phase::Following && reload.step_is_done();
-        let (Some(start), true) = (reload.secured.clone(), waits && reload.ending.is_none()) else {
+        let waits = reload.phase() == Phase::Following && reload.step_is_done();
+        let (Some(start), true) = (reload.secured.clone(), waits && reload.ending().is_none())
+        else {
             return false;
         };
-        let (uid, tasks) = (reload.uid.clone(), reload.tasks.len() as u32);
+        let (uid, tasks) = (reload.uid.clone(), reload.units.task_list().len() as u32);
         let patterns = reload.spec.include.clone();
         let tables = reload.plan.iter().flat_map(|plan| &plan.tables);
         let found: Vec<String> = tables.map(|table| table.source.full_name()).collect();
@@ -269,7 +265,7 @@ impl State {
             .secured
             .clone()
             .expect("the CDC start position is established before the copy");
-        job.add_task(TaskKind::Join(Box::new(TableSwapTask {
+        job.units.add_task(TaskKind::Join(Box::new(TableSwapTask {
             job: reload_id,
             uid,
             secured: start,
@@ -302,7 +298,7 @@ impl State {
         self.inherit_from_reload(id, join.job);
         self.record_unmatched_patterns(id, &by, &unmatched);
         self.log(Some(id), EventKind::Reloaded { by });
-        self.end_job(join.job, Ending::Completed);
+        self.complete_job(join.job);
     }
 
     /// Reports the `patterns` for which the reload `by` has found no table, although it found others.
@@ -325,14 +321,8 @@ impl State {
 
     /// Handles a failed table swap by failing the reload rather than its parent job.
     pub(crate) fn abort_table_swap(&mut self, id: JobId, reload: JobId, failure: Failure) {
-        let job = self.existing_job(id);
-        let joins: Vec<TaskNo> = { job.tasks() }
-            .filter(|(_, task)| matches!(task.kind, TaskKind::Join(_)))
-            .map(|(no, _)| no)
-            .collect();
-        for no in joins {
-            job.set_task_stage(no, TaskStage::Dropped);
-        }
+        let units = &mut self.existing_job(id).units;
+        units.drop_matching_tasks(|task| matches!(task.kind, TaskKind::Join(_)));
         self.fail(reload, failure);
         self.advance(id);
     }
@@ -396,7 +386,7 @@ impl State {
         };
         let table = match lease.unit {
             WorkUnit::Partition(no) => job.failed_table(no, failure),
-            WorkUnit::Task(no) => match job.tasks[no.0 as usize].kind {
+            WorkUnit::Task(no) => match job.units[no].kind {
                 _ if failure.code != Code::SchemaDrift => None,
                 TaskKind::Key { table } => Some(table),
                 ref kind => kind
@@ -423,11 +413,11 @@ impl State {
         }
         match lease.unit {
             WorkUnit::Partition(no) => {
-                job.partitions[no.0 as usize].attempts = 0;
-                job.unassign_partition(no, now);
+                job.units.forget_failures(no);
+                job.units.unassign_partition(no, now);
             }
             WorkUnit::Task(no) => {
-                job.set_task_stage(no, TaskStage::Dropped);
+                job.units.set_task_stage(no, TaskStage::Dropped);
                 self.advance(lease.job);
             }
         }
@@ -440,11 +430,11 @@ impl State {
         let Some(job) = self.jobs.get(&parent) else {
             return;
         };
-        if job.ending.is_some() {
+        if job.ending().is_some() {
             // The parent job was waiting for the reload to end.
             return self.advance(parent);
         }
-        if job.phase != Phase::Following || job.intent == Intent::Cancel {
+        if job.phase() != Phase::Following || job.intent == Intent::Cancel {
             return;
         }
         self.begin_reload(parent);

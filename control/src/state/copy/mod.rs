@@ -3,7 +3,6 @@
 mod partition_groups;
 mod partition_ranges;
 pub(super) mod partition_split;
-pub(super) mod partition_state;
 mod snapshot;
 pub(super) mod snapshot_state;
 pub(super) mod two_phase_commit;

@@ -19,14 +19,14 @@ impl Job {
             return;
         };
         for tables in &plan.strategy.table_groups {
-            let ranges = tables.iter().map(|table| self.planned_of(*table));
+            let ranges = tables.iter().map(|table| self.units.planned_of(*table));
             let partitions: Vec<PartitionNo> = ranges
                 .flat_map(|(first, end)| first..end)
                 .map(PartitionNo)
                 .collect();
             for member in partitions.iter().skip(1) {
                 let (head, loaded) = (partitions[0], LoadSummary::default());
-                self.set_partition_stage(
+                self.units.set_partition_stage(
                     *member,
                     PartitionStage::Grouped { head, loaded },
                     Millis(0),
@@ -35,25 +35,14 @@ impl Job {
         }
     }
 
-    /// Returns the partitions that the transaction of `head` copies, in order, starting with `head`.
-    pub fn group_of(&self, head: PartitionNo) -> Vec<PartitionNo> {
-        let members = self
-            .index
-            .group_members
-            .range((head, PartitionNo(0))..=(head, PartitionNo(u32::MAX)));
-        std::iter::once(head)
-            .chain(members.map(|(_, member)| *member))
-            .collect()
-    }
-
     /// Stores what a prepared transaction loaded for each member, and returns the head's part.
-    /// `loads` is in the order of [`Job::group_of`].
+    /// `loads` is in the order of [`Units::group_of`](crate::state::Units::group_of).
     pub(super) fn record_group_loads(
         &mut self,
         head: PartitionNo,
         loads: &[LoadSummary],
     ) -> Result<LoadSummary, Rejected> {
-        let group = self.group_of(head);
+        let group = self.units.group_of(head);
         if group.len() != loads.len() {
             let (expected, reported) = (group.len(), loads.len());
             let what =
@@ -61,7 +50,11 @@ impl Job {
             return Err(Rejected::WrongState(what));
         }
         for (member, &loaded) in group.into_iter().zip(loads).skip(1) {
-            self.set_partition_stage(member, PartitionStage::Grouped { head, loaded }, Millis(0));
+            self.units.set_partition_stage(
+                member,
+                PartitionStage::Grouped { head, loaded },
+                Millis(0),
+            );
         }
         Ok(loads[0])
     }
@@ -72,31 +65,31 @@ impl Job {
         head: PartitionNo,
         head_load: LoadSummary,
     ) -> Vec<(PartitionNo, LoadSummary)> {
-        let load_of = |no: PartitionNo| match self.partitions[no.0 as usize].stage {
+        let load_of = |no: PartitionNo| match self.units[no].stage {
             PartitionStage::Grouped { loaded, .. } => (no, loaded),
             _ => (no, head_load),
         };
-        self.group_of(head).into_iter().map(load_of).collect()
+        self.units.group_of(head).into_iter().map(load_of).collect()
     }
 
     /// Dissolves the groups with a Commit decision, so that their tables can be discarded
     /// separately. A Resolve task must have ended their transactions.
     pub(super) fn dissolve_decided_groups(&mut self) {
-        for &(head, member) in &self.index.group_members.clone() {
+        for &(head, member) in &self.units.index().group_members.clone() {
             if let Some(decided) = self.committed_transaction(member) {
-                self.partitions[member.0 as usize].epoch = self.partitions[head.0 as usize].epoch;
+                self.units.raise_epoch(member, self.units[head].epoch);
                 let stage = PartitionStage::Committing {
                     worker: None,
                     decided,
                 };
-                self.set_partition_stage(member, stage, Millis(0));
+                self.units.set_partition_stage(member, stage, Millis(0));
             }
         }
     }
 
     /// Returns the partition's transaction if it is committed or decided as Commit.
     pub(super) fn committed_transaction(&self, no: PartitionNo) -> Option<DecidedTransaction> {
-        match self.partition(no)?.stage {
+        match self.units.partition(no)?.stage {
             PartitionStage::Committed { txn, loaded } => Some(DecidedTransaction { txn, loaded }),
             PartitionStage::Committing { decided, .. } => Some(decided),
             PartitionStage::Grouped { head, loaded } => {
@@ -109,12 +102,12 @@ impl Job {
 
     /// Returns the table whose copy failed. For a group, it is known only if the failure names it.
     pub(crate) fn failed_table(&self, head: PartitionNo, failure: &Failure) -> Option<TableNo> {
-        let group = self.group_of(head);
+        let group = self.units.group_of(head);
         if group.len() == 1 {
-            return self.table_of(head);
+            return self.units.table_of(head);
         }
         let (plan, name) = (self.plan.as_ref()?, failure.table.as_ref()?);
-        let mut tables = group.into_iter().filter_map(|no| self.table_of(no));
+        let mut tables = group.into_iter().filter_map(|no| self.units.table_of(no));
         tables.find(|table| plan.table(*table).source.full_name() == *name)
     }
 }

@@ -24,7 +24,12 @@ impl Job {
     /// any gap is preserved.
     pub(crate) fn coverage_spec(&self, table: TableNo) -> Option<PartitionSpec> {
         let split = &self.plan.as_ref()?.table(table).split;
-        let layout = self.index.layout.iter().filter(|(no, _, _)| *no == table);
+        let layout = self
+            .units
+            .index()
+            .layout
+            .iter()
+            .filter(|(no, _, _)| *no == table);
         let mut buckets: Vec<u32> = layout.flat_map(|(_, _, group)| group).copied().collect();
         buckets.sort_unstable();
         let per_range = buckets.len().div_ceil(COVERAGE_RANGES_MAX).max(1);
@@ -33,14 +38,14 @@ impl Job {
             ranges: runs
                 .map(|(first, last)| key_range_of_run(split, first, last))
                 .collect(),
-            ..self.partition_spec(PartitionNo(self.planned_of(table).0))?
+            ..self.partition_spec(PartitionNo(self.units.planned_of(table).0))?
         })
     }
 
     /// Returns the combined key ranges of consecutive partitions of one table.
     pub fn spec_of(&self, part: PartitionRun) -> Option<PartitionSpec> {
         let these = part.first.0 as usize..part.end.0 as usize;
-        let layout = &self.index.layout;
+        let layout = &self.units.index().layout;
         let (table, class, _) = layout
             .get(these.start)
             .filter(|_| !these.is_empty() && these.end <= layout.len())?;

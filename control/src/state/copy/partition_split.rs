@@ -6,14 +6,13 @@
 //! since a rollback takes about as long as the load. It is also split if fewer partitions are
 //! waiting than slots are free.
 
-use super::partition_state::PartitionSplit;
 use super::two_phase_commit::check_job_running;
 use crate::record::SharedVec;
-use crate::state::{Applied, EventKind, Job, Partition, PartitionStage, Phase, Rejected, State};
-use common::base::id::{JobId, Millis, PartitionNo, TableNo};
+use crate::state::units::partition_state::PartitionSplit;
+use crate::state::{Applied, EventKind, Job, PartitionStage, Phase, Rejected, State};
+use common::base::id::{JobId, PartitionNo, TableNo};
 use common::base::limits::{LOAD_MS_MAX, PARTITIONS_MAX};
 use common::protocol::lease::Epoch;
-use common::protocol::task::PartitionRun;
 
 /// The table and bucket count of a partition that has not started.
 #[derive(Clone, Copy, Debug)]
@@ -31,15 +30,6 @@ impl PartitionExtent {
     }
 }
 
-impl PartitionSplit {
-    /// Moves the buckets that the partition gives up to a new partition at the end of `layout`.
-    pub(crate) fn apply(&self, layout: &mut SharedVec<(TableNo, u32, Vec<u32>)>) {
-        let (table, class, buckets) = &mut layout[self.partition.0 as usize];
-        let rest = (*table, *class, buckets.split_off(self.kept as usize));
-        layout.push(rest);
-    }
-}
-
 impl State {
     pub(crate) fn split_partition(
         &mut self,
@@ -50,25 +40,21 @@ impl State {
         let job = self.job_mut(id)?;
         check_job_running(job, Phase::Copying)?;
         let partition = job
+            .units
             .partition(no)
             .ok_or_else(|| Rejected::UnknownUnit(no.to_string()))?;
         let untouched = partition.epoch == Epoch(0) && partition.stage == PartitionStage::Waiting;
-        let (table, _, buckets) = &job.index.layout[no.0 as usize];
+        let (table, _, buckets) = &job.units.index().layout[no.0 as usize];
         if !untouched || kept == 0 || kept as usize >= buckets.len() {
             return Err(Rejected::WrongState(format!(
                 "partition {no} cannot be split after {kept} buckets"
             )));
         }
-        let new = PartitionNo(job.partitions.len() as u32);
         job.totals[table.0 as usize].partitions += 1;
-        let cut = PartitionSplit {
+        let new = job.units.split_partition(PartitionSplit {
             partition: no,
             kept,
-        };
-        cut.apply(&mut job.index.layout);
-        job.cuts.push(cut);
-        job.partitions.push(Partition::default());
-        job.set_partition_stage(new, PartitionStage::Waiting, Millis(0));
+        });
         self.log(Some(id), EventKind::Cut { partition: no, new });
         Ok(Applied::Done)
     }
@@ -78,52 +64,20 @@ impl Job {
     /// Returns the table, class and buckets of every partition. The list is empty if the job copies
     /// no rows.
     pub(crate) fn partition_layout(&self) -> SharedVec<(TableNo, u32, Vec<u32>)> {
-        let mut layout = match &self.plan {
+        self.units.split_layout(match &self.plan {
             Some(plan) if self.spec.copies() => plan.partitions().into_iter().collect(),
             _ => SharedVec::default(),
-        };
-        for cut in &self.cuts {
-            cut.apply(&mut layout);
-        }
-        layout
-    }
-
-    /// Returns the half-open range of a table's partition numbers as planned, before any split.
-    pub fn planned_of(&self, table: TableNo) -> (u32, u32) {
-        let layout = &self.index.layout;
-        let planned = layout.len() - self.cuts.len();
-        let before =
-            |last: TableNo| layout.partition_point(planned, |(table, _, _)| *table < last) as u32;
-        (before(table), before(TableNo(table.0 + 1)))
-    }
-
-    /// Returns the partitions split off from a table's planned ones, in consecutive runs of at most
-    /// `run_max`.
-    pub(crate) fn split_off_partitions(&self, table: TableNo, run_max: u32) -> Vec<PartitionRun> {
-        let layout = &self.index.layout;
-        let planned = layout.len() - self.cuts.len();
-        let mut runs: Vec<PartitionRun> = Vec::new();
-        for no in (planned..layout.len()).filter(|no| layout[*no].0 == table) {
-            let no = no as u32;
-            match runs.last_mut() {
-                Some(run) if run.end.0 == no && no - run.first.0 < run_max => run.end.0 += 1,
-                _ => runs.push(PartitionRun {
-                    first: PartitionNo(no),
-                    end: PartitionNo(no + 1),
-                }),
-            }
-        }
-        runs
+        })
     }
 
     /// Returns the extent of a partition that can still be split, or `None` if it has started.
     pub(crate) fn splittable_extent(&self, no: PartitionNo) -> Option<PartitionExtent> {
-        if self.is_protected(self.table_of(no)?) {
+        if self.is_protected(self.units.table_of(no)?) {
             return None;
         }
-        let (table, _, buckets) = self.index.layout.get(no.0 as usize)?;
+        let (table, _, buckets) = self.units.index().layout.get(no.0 as usize)?;
         let buckets = buckets.len() as u32;
-        let untouched = self.partition(no)?.epoch == Epoch(0);
+        let untouched = self.units.partition(no)?.epoch == Epoch(0);
         untouched.then_some(PartitionExtent {
             table: *table,
             buckets,
@@ -140,7 +94,7 @@ impl Job {
         (waiting, free): (u32, u32),
     ) -> Option<u32> {
         let count = u64::from(extent.buckets);
-        if count < 2 || self.partitions.len() >= PARTITIONS_MAX as usize {
+        if count < 2 || self.units.partitions().len() >= PARTITIONS_MAX as usize {
             return None;
         }
         let table = self.plan.as_ref()?.table(extent.table);

@@ -3,11 +3,11 @@
 
 use crate::state::{
     Applied, DecidedTransaction, EventKind, Intent, Job, PartitionStage, Phase, Rejected, State,
-    TaskStage, unit_name,
+    unit_name,
 };
 use common::base::error_code::{ErrorClass, Failure};
 use common::base::id::{JobId, Millis, PartitionNo, WorkerId};
-use common::base::retry;
+use common::base::limits::{ATTEMPTS_MAX, FOLLOW_ATTEMPTS_MAX};
 use common::cdc::Position;
 use common::plan::LoadSummary;
 use common::protocol::lease::Decision;
@@ -28,29 +28,9 @@ impl State {
         if !job.allows_copying() {
             return Err(Rejected::WrongState("the source is not ready".to_owned()));
         }
-        let partition = job
-            .partition(no)
-            .ok_or_else(|| Rejected::UnknownUnit(no.to_string()))?;
-        let before = partition.epoch;
-        let epoch = before.next();
-        // From here on every older epoch is decided: it is aborted unless a commit was recorded.
-        let (decided, aborted) = match &partition.stage {
-            PartitionStage::Waiting => (None, before > Epoch(0)),
-            PartitionStage::Committing {
-                worker: None,
-                decided,
-            } => (Some(*decided), false),
-            stage => {
-                return Err(Rejected::WrongState(format!(
-                    "partition {no} cannot be assigned: its stage is {stage:?}"
-                )));
-            }
-        };
-        job.partitions[no.0 as usize].epoch = epoch;
-        job.set_partition_stage(no, PartitionStage::Leased { worker, decided }, Millis(0));
-        let group = job.group_of(no);
-        if aborted {
-            job.redone += 1;
+        let (epoch, aborted) = job.units.lease_partition(no, worker)?;
+        let group = job.units.group_of(no);
+        if let Some(before) = aborted {
             let kind = EventKind::Decided {
                 partition: no,
                 epoch: before,
@@ -80,7 +60,7 @@ impl State {
         read_until: Option<Position>,
     ) -> Result<Applied, Rejected> {
         let (job, no) = self.check_partition_lease(lease)?;
-        let PartitionStage::Leased { worker, .. } = job.partitions[no.0 as usize].stage else {
+        let PartitionStage::Leased { worker, .. } = job.units[no].stage else {
             return Err(Rejected::WrongState(format!(
                 "partition {no} is already prepared"
             )));
@@ -89,7 +69,7 @@ impl State {
         job.record_source_read(read_until);
         // If an older epoch was decided as Commit, the owner has found that transaction lost (it
         // was only held open) and has fenced it. The new transaction replaces it.
-        job.set_partition_stage(
+        job.units.set_partition_stage(
             no,
             PartitionStage::Prepared {
                 worker: Some(worker),
@@ -97,7 +77,7 @@ impl State {
             },
             Millis(0),
         );
-        job.partitions[no.0 as usize].attempts = 0;
+        job.units.forget_failures(no);
         for (partition, loaded) in job.group_loads(no, loaded) {
             let kind = EventKind::Prepared {
                 partition,
@@ -120,6 +100,7 @@ impl State {
         let now = self.now;
         let job = self.job_mut(id)?;
         let partition = job
+            .units
             .partition(no)
             .ok_or_else(|| Rejected::UnknownUnit(no.to_string()))?;
         if partition.epoch != epoch {
@@ -133,17 +114,19 @@ impl State {
                 "partition {no} is not prepared"
             )));
         };
-        let group = job.group_of(no);
+        let group = job.units.group_of(no);
         match decision {
             Decision::Commit => {
                 let decided = DecidedTransaction { txn: epoch, loaded };
-                job.set_partition_stage(
+                job.units.set_partition_stage(
                     no,
                     PartitionStage::Committing { worker, decided },
                     Millis(0),
                 );
             }
-            Decision::Abort => job.set_partition_stage(no, PartitionStage::Waiting, now),
+            Decision::Abort => job
+                .units
+                .set_partition_stage(no, PartitionStage::Waiting, now),
         }
         for partition in group {
             let kind = EventKind::Decided {
@@ -162,7 +145,7 @@ impl State {
         committed: Epoch,
     ) -> Result<Applied, Rejected> {
         let (job, no) = self.check_partition_lease(lease)?;
-        let DecidedTransaction { txn, loaded } = match &job.partitions[no.0 as usize].stage {
+        let DecidedTransaction { txn, loaded } = match &job.units[no].stage {
             PartitionStage::Committing { decided, .. }
             | PartitionStage::Leased {
                 decided: Some(decided),
@@ -182,10 +165,11 @@ impl State {
         }
         let group = job.group_loads(no, loaded);
         for &(no, loaded) in &group {
-            job.set_partition_stage(no, PartitionStage::Committed { txn, loaded }, Millis(0));
-            let partition = &mut job.partitions[no.0 as usize];
-            (partition.epoch, partition.attempts) = (lease.epoch, 0);
-            let table = job.table_of(no).expect("partitions have a table");
+            job.units
+                .set_partition_stage(no, PartitionStage::Committed { txn, loaded }, Millis(0));
+            job.units.raise_epoch(no, lease.epoch);
+            job.units.forget_failures(no);
+            let table = job.units.table_of(no).expect("partitions have a table");
             let totals = &mut job.totals[table.0 as usize];
             totals.committed += 1;
             totals.bytes += loaded.bytes;
@@ -211,38 +195,25 @@ impl State {
         class: ErrorClass,
         failure: Failure,
     ) -> Result<Applied, Rejected> {
-        let mut attempts_max = common::base::limits::ATTEMPTS_MAX;
-        let now = self.now;
-        let mut reload = None;
-        let holder = self.job_mut(lease.job)?.failed_holder(lease, &failure);
-        let (attempt, unit) = match lease.unit {
+        let (now, mut attempts_max, mut reload) = (self.now, ATTEMPTS_MAX, None);
+        let job = self.job_mut(lease.job)?;
+        let holder = job.failed_holder(lease, &failure);
+        job.units.check_lease(lease)?;
+        let attempt = job.units.retry(lease.unit, &failure, now);
+        let unit = match lease.unit {
             WorkUnit::Partition(no) => {
-                let (job, _) = self.check_partition_lease(lease)?;
-                let attempt = job.partitions[no.0 as usize].attempts.saturating_add(1);
-                job.partitions[no.0 as usize].attempts = attempt;
-                let not_before = now.plus(retry::backoff_ms(attempt, u64::from(no.0)));
-                job.unassign_partition(no, not_before);
                 job.recopy_if_rewritten(no, &failure);
-                (attempt, unit_name(Some(no), None))
+                unit_name(Some(no), None)
             }
             WorkUnit::Task(no) => {
-                let job = self.check_task_lease(lease)?;
-                let task = &mut job.tasks[no.0 as usize];
-                if task.kind.moves_target() {
-                    attempts_max = common::base::limits::FOLLOW_ATTEMPTS_MAX;
+                let kind = &job.units[no].kind;
+                if kind.moves_target() {
+                    attempts_max = FOLLOW_ATTEMPTS_MAX;
                 }
-                if let TaskKind::Join(join) = &task.kind {
+                if let TaskKind::Join(join) = kind {
                     reload = Some(join.job);
                 }
-                if task.has_run_steadily(now) {
-                    task.attempts = 0;
-                }
-                task.attempts = task.attempts.saturating_add(1);
-                let not_before = now.plus(retry::backoff_ms(task.attempts, u64::from(no.0)));
-                task.last_failure = Some(failure.clone());
-                let attempts = task.attempts;
-                job.set_task_stage(no, TaskStage::Waiting { not_before });
-                (attempts, unit_name(None, Some(no)))
+                unit_name(None, Some(no))
             }
         };
         let kind = EventKind::Retry {
@@ -278,16 +249,9 @@ impl State {
     /// Makes a leased work unit available again, and returns its name.
     pub(crate) fn return_unit(&mut self, lease: Lease) -> Result<String, Rejected> {
         let now = self.now;
-        match lease.unit {
-            WorkUnit::Partition(_) => {
-                let (job, no) = self.check_partition_lease(lease)?;
-                job.unassign_partition(no, now);
-            }
-            WorkUnit::Task(no) => {
-                let job = self.check_task_lease(lease)?;
-                job.set_task_stage(no, TaskStage::Waiting { not_before: now });
-            }
-        }
+        let units = &mut self.job_mut(lease.job)?.units;
+        units.check_lease(lease)?;
+        units.release(lease.unit, now);
         Ok(lease.unit.to_string())
     }
 
@@ -309,15 +273,7 @@ impl State {
             return Err(Rejected::UnknownUnit(lease.unit.to_string()));
         };
         let job = self.job_mut(lease.job)?;
-        let partition = job
-            .partition(no)
-            .ok_or_else(|| Rejected::UnknownUnit(no.to_string()))?;
-        if partition.epoch != lease.epoch || partition.stage.worker().is_none() {
-            return Err(Rejected::StaleEpoch {
-                held: partition.epoch,
-                presented: lease.epoch,
-            });
-        }
+        job.units.check_lease(lease)?;
         Ok((job, no))
     }
 
@@ -332,30 +288,13 @@ impl State {
     }
 }
 
-impl Job {
-    /// Removes a partition's owner. Any commit decision is preserved.
-    pub(crate) fn unassign_partition(&mut self, no: PartitionNo, not_before: Millis) {
-        let stage = match self.partitions[no.0 as usize].stage.clone() {
-            PartitionStage::Committing { decided, .. }
-            | PartitionStage::Leased {
-                decided: Some(decided),
-                ..
-            } => PartitionStage::Committing {
-                worker: None,
-                decided,
-            },
-            _ => PartitionStage::Waiting,
-        };
-        self.set_partition_stage(no, stage, not_before);
-    }
-}
-
 /// Rejects new work unless the job is running and in `phase`.
 pub(crate) fn check_job_running(job: &Job, phase: Phase) -> Result<(), Rejected> {
-    if job.phase != phase || job.ending.is_some() || job.intent != Intent::Run {
+    if job.phase() != phase || job.ending().is_some() || job.intent != Intent::Run {
         return Err(Rejected::WrongState(format!(
             "the job is in {} with intent {:?}",
-            job.phase, job.intent
+            job.phase(),
+            job.intent
         )));
     }
     Ok(())

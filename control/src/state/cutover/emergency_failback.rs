@@ -2,7 +2,7 @@
 //! before accepting any write, the old side still has every row and becomes active again at once. If
 //! a hook keeps failing, an ordinary failback replaces the attempt.
 
-use crate::state::{CutoverAttempt, CutoverStep, Ending, EventKind, Job, State};
+use crate::state::{CutoverAttempt, CutoverStep, EventKind, Job, State};
 use common::base::id::{JobId, Millis};
 use common::base::limits::ATTEMPTS_MAX;
 use common::cutover::{CutoverOperation, HookKind};
@@ -17,8 +17,8 @@ impl Job {
             return false;
         };
         let open = CutoverOperation::Open { side: cutover.to };
-        let tasks = self.index.tasks.iter();
-        let mut tasks = tasks.map(|no| &self.tasks[no.0 as usize]);
+        let tasks = self.units.index().tasks.iter();
+        let mut tasks = tasks.map(|no| &self.units[no]);
         tasks.any(|task| {
             let is_open_task = matches!(&task.kind, TaskKind::Cutover(step) if step.act == open);
             is_open_task && task.attempts >= ATTEMPTS_MAX
@@ -29,7 +29,7 @@ impl Job {
     /// failed.
     pub(crate) fn has_failing_hook(&self) -> bool {
         let steps = [CutoverStep::Switching, CutoverStep::Releasing];
-        let mut tasks = self.index.tasks.iter().map(|no| &self.tasks[no.0 as usize]);
+        let mut tasks = self.units.index().tasks.iter().map(|no| &self.units[no]);
         { self.cutover.as_deref() }.is_some_and(|cutover| steps.contains(&cutover.step))
             && tasks.any(|task| {
                 matches!(task.kind, TaskKind::Cutover(_))
@@ -86,7 +86,7 @@ impl State {
         self.log(Some(id), EventKind::AuthorityChanged { round, authority });
         self.begin_step(id, CutoverStep::Opening);
         if let Some(reverse_job) = reverse_job {
-            self.end_job(reverse_job, Ending::Cancelled);
+            self.cancel_job(reverse_job);
         }
     }
 }

@@ -50,7 +50,7 @@ impl Job {
 
     /// Tells the user what to do while the job has such a task.
     pub(crate) fn describe_pending_opening(&self) -> Option<String> {
-        let mut tasks = self.waiting_tasks().chain(self.leased_tasks());
+        let mut tasks = self.units.waiting_tasks().chain(self.units.leased_tasks());
         let (_, task) = tasks.find(
             |(_, task)| matches!(&task.kind, TaskKind::Cutover(it) if self.is_pending_opening(it)),
         )?;
@@ -67,7 +67,7 @@ impl Job {
     }
 
     fn fails_to_reopen(&self) -> bool {
-        let mut tasks = self.waiting_tasks().chain(self.leased_tasks());
+        let mut tasks = self.units.waiting_tasks().chain(self.units.leased_tasks());
         self.cutover_step() == Some(CutoverStep::Undoing)
             && tasks.any(|(_, task)| {
                 matches!(task.kind, TaskKind::Cutover(_)) && task.attempts >= REOPEN_ATTEMPTS
@@ -113,7 +113,8 @@ impl State {
         if let Some(what) = jobs().find_map(Job::describe_pending_opening) {
             return Err(wrong_state(what));
         }
-        if let Some(job) = jobs().find(|job| job.is_group_member() && job.phase == Phase::Cancelled)
+        if let Some(job) =
+            jobs().find(|job| job.is_group_member() && job.phase() == Phase::Cancelled)
         {
             return Err(wrong_state(format!(
                 "job {} is cancelled, and a group switches only as a whole; submit the group again",

@@ -26,6 +26,7 @@ use super::{
     Applied, CutoverAttempt, CutoverStep, EventKind, Intent, Job, Phase, Rejected, State,
     SwitchRequest,
 };
+use crate::state::Stage;
 use common::base::error_code::{Code, Failure};
 use common::base::id::JobId;
 use common::base::limits::{LATE_WRITE_CHECK_VALID_MS, SWITCHING_MEMBERS_MIN};
@@ -242,8 +243,8 @@ impl State {
                 authority: to,
             },
         );
-        if self.jobs[&id].phase != Phase::CutOver {
-            self.enter_phase(id, Phase::CutOver);
+        if self.jobs[&id].phase() != Phase::CutOver {
+            self.enter_stage(id, Stage::CutOver);
         }
         self.begin_step(id, CutoverStep::Opening);
         self.switch_replication_direction(id, stream, reverse, settled);
@@ -281,7 +282,7 @@ impl State {
     ) -> Result<Applied, Rejected> {
         let has_stopped = self
             .stream_of(id)
-            .is_some_and(|(_, stream)| stream.failure.is_some());
+            .is_some_and(|(_, stream)| stream.failure().is_some());
         let has_altered = self.stream_of(id).is_some_and(|(_, stream)| {
             let counts = &stream.alterations.counts;
             counts.altered + counts.added > 0
@@ -325,7 +326,7 @@ impl State {
         };
         let name = job.command_name();
         if let Some(reverse) = &job.spec.reverse {
-            let over = |main: &Job| matches!(main.phase, Phase::Completed | Phase::Cancelled);
+            let over = |main: &Job| matches!(main.phase(), Phase::Completed | Phase::Cancelled);
             if intent == Intent::Cancel && self.jobs.get(&reverse.of).is_none_or(over) {
                 // Allow a retry of the cleanup, since a leftover replication slot retains WAL.
                 return Ok(());
@@ -340,7 +341,7 @@ impl State {
             );
             return Err(wrong_state(what));
         }
-        if job.phase == Phase::CutOver && intent == Intent::Cancel {
+        if job.phase() == Phase::CutOver && intent == Intent::Cancel {
             let what = format!(
                 "the job was cut over and applications write to the {}; to end it, run \
                  `sterna complete -j {name}`",
@@ -374,7 +375,7 @@ impl Job {
 
     fn check_cutover_allowed(&self, to: Side) -> Result<(), Rejected> {
         let Some(plan) = &self.plan else {
-            return Err(wrong_state(format!("the job is {}", self.phase)));
+            return Err(wrong_state(format!("the job is {}", self.phase())));
         };
         if self.spec.reload.is_some() || self.spec.reverse.is_some() {
             return Err(wrong_state(
@@ -387,14 +388,14 @@ impl Job {
                 "a cutover requires a job that replicates continuously (--follow)",
             ));
         }
-        if !matches!(self.phase, Phase::Following | Phase::CutOver)
-            || self.ending.is_some()
+        if !matches!(self.phase(), Phase::Following | Phase::CutOver)
+            || self.ending().is_some()
             || self.complete
         {
             let what = format!(
                 "a cutover requires running replication, but the job is not replicating or is \
                  ending (phase: {})",
-                self.phase
+                self.phase()
             );
             return Err(wrong_state(what));
         }
@@ -404,7 +405,7 @@ impl Job {
         if self.authority == to {
             return Err(wrong_state(format!("the {to} is already the active side")));
         }
-        if self.phase == Phase::CutOver && !self.apart.is_all_followed() {
+        if self.phase() == Phase::CutOver && !self.apart.is_all_followed() {
             return Err(wrong_state(UNREPLICATED_TABLES));
         }
         Ok(())

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use super::wrong_state;
 use crate::state::table::resync::is_lost_position;
-use crate::state::{Ending, Job, Phase, Rejected, State};
+use crate::state::{Job, Phase, Rejected, State};
 use common::base::error_code::Failure;
 use common::base::id::{JobId, TableNo};
 use common::cdc::Position;
@@ -22,7 +22,7 @@ impl State {
     /// the job itself.
     pub fn stream_of(&self, id: JobId) -> Option<(JobId, &Job)> {
         let job = self.jobs.get(&id)?;
-        let stream = match job.phase {
+        let stream = match job.phase() {
             Phase::CutOver | Phase::Completed => job.stream?,
             _ => id,
         };
@@ -36,12 +36,12 @@ impl State {
         match self.stream_of(id) {
             // A failing job keeps its phase until its cleanup has finished.
             Some((stream, job))
-                if stream == id || (job.phase == Phase::Following && job.ending.is_none()) =>
+                if stream == id || (job.phase() == Phase::Following && job.ending().is_none()) =>
             {
                 Ok(stream)
             }
             Some((_, job)) => {
-                let failure = job.failure.as_ref();
+                let failure = job.failure();
                 let why = failure.map_or(String::new(), |why| format!(" ({why})"));
                 let next = if !job.failed_on_value() && !failure.is_some_and(is_lost_position) {
                     format!("run `sterna resume -j {name}`")
@@ -53,7 +53,8 @@ impl State {
                 let what = format!(
                     "replication to the inactive side has stopped, because job {} is {}{why}: \
                      {next}",
-                    job.spec.name, job.phase
+                    job.spec.name,
+                    job.phase()
                 );
                 Err(wrong_state(what))
             }
@@ -67,7 +68,7 @@ impl State {
     /// Returns the job's reverse replication jobs that are neither completed nor cancelled.
     pub(crate) fn reverse_jobs(&self, id: JobId) -> Vec<JobId> {
         let parent_of = |job: &Job| job.spec.reverse.as_ref().map(|reverse| reverse.of);
-        let left = |job: &Job| !matches!(job.phase, Phase::Completed | Phase::Cancelled);
+        let left = |job: &Job| !matches!(job.phase(), Phase::Completed | Phase::Cancelled);
         let all = self.jobs.iter();
         all.filter(|(_, job)| parent_of(job) == Some(id) && left(job))
             .map(|(id, _)| *id)
@@ -77,12 +78,12 @@ impl State {
     /// Returns whether any reverse replication job of this job has not ended yet.
     pub(crate) fn has_active_reverse_job(&self, id: JobId) -> bool {
         let mut left = self.reverse_jobs(id).into_iter();
-        left.any(|id| !self.jobs[&id].phase.is_ended())
+        left.any(|id| !self.jobs[&id].phase().is_ended())
     }
 
     pub(crate) fn cancel_reverse_jobs(&mut self, id: JobId) {
         for stream in self.reverse_jobs(id) {
-            self.end_job(stream, Ending::Cancelled);
+            self.cancel_job(stream);
         }
     }
 
@@ -124,7 +125,7 @@ impl State {
         let mut stream = Job::new(child_job_uid(&job.uid, number), spec, now);
         stream.alterations.retained_tables = unrelated.retained_tables;
         stream.waits = true;
-        stream.begin_phase();
+        stream.begin_stage();
         self.next_job = number;
         self.jobs.insert(JobId(number), stream);
     }
@@ -185,7 +186,7 @@ impl State {
         let Some(stream) = cutover.reverse.and_then(|id| self.jobs.get(&id)) else {
             return !self.jobs[&id].needs_reverse(cutover);
         };
-        stream.phase == Phase::Following && stream.step_is_done()
+        stream.phase() == Phase::Following && stream.step_is_done()
     }
 
     /// After the commit point, ends the old replication job and starts the new one at the position
@@ -204,11 +205,11 @@ impl State {
                 .jobs
                 .get_mut(&id)
                 .expect("the caller checked that the job exists");
-            job.add_task(TaskKind::Release);
+            job.units.add_task(TaskKind::Release);
         } else {
             let counts = self.jobs[&old].alterations.counts;
             self.existing_job(id).alterations.counts.merge(counts);
-            self.end_job(old, Ending::Completed);
+            self.complete_job(old);
         }
         let Some(new) = new else { return };
         let stream = self
@@ -237,7 +238,7 @@ impl Job {
 
     /// Returns whether the job failed on a value that its target cannot store.
     pub(crate) fn failed_on_value(&self) -> bool {
-        self.failure.as_ref().is_some_and(Failure::names_a_value)
+        self.failure().is_some_and(Failure::names_a_value)
     }
 
     /// Returns whether the job is reverse replication that can never resume, so that its change log

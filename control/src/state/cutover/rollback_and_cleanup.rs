@@ -3,9 +3,7 @@
 
 use super::manual_write_block::RESUME_WRITERS;
 use super::{with_failback_remedy, wrong_state};
-use crate::state::{
-    Applied, CutoverStep, Ending, EventKind, Job, Phase, Rejected, State, Task, TaskStage,
-};
+use crate::state::{Applied, CutoverStep, EventKind, Job, Phase, Rejected, State, Task, TaskStage};
 use common::base::error_code::{Code, Failure};
 use common::base::id::{JobId, Millis, TaskNo};
 use common::base::limits::FOLLOW_ATTEMPTS_MAX;
@@ -63,8 +61,8 @@ impl State {
             .get_mut(&id)
             .expect("the caller checked that the job exists");
         let mut left = Vec::new();
-        for no in job.index.tasks.iter().collect::<Vec<_>>() {
-            let task = &job.tasks[no.0 as usize];
+        for no in job.units.index().tasks.iter().collect::<Vec<_>>() {
+            let task = &job.units[no];
             let (TaskKind::Cutover(step), Some(why)) = (&task.kind, &task.last_failure) else {
                 continue;
             };
@@ -87,7 +85,7 @@ impl State {
                     why.what
                 ),
             });
-            job.set_task_stage(no, TaskStage::Dropped);
+            job.units.set_task_stage(no, TaskStage::Dropped);
         }
         if left.is_empty() {
             return;
@@ -153,7 +151,7 @@ impl State {
         self.log(Some(id), EventKind::CutoverUndone { round, failure });
         self.begin_step(id, next);
         if let Some(reverse) = reverse {
-            self.end_job(reverse, Ending::Cancelled);
+            self.cancel_job(reverse);
         }
         // A drain task may have fenced the CDC task without reporting it, so only a new task can
         // resume replication.
@@ -182,7 +180,7 @@ impl State {
             return;
         };
         (stream.waits, stream.closely) = (false, false);
-        let follows = stream.phase == Phase::Following && stream.ending.is_none();
+        let follows = stream.phase() == Phase::Following && stream.ending().is_none();
         if follows && !stream.has_open_follow() {
             stream.add_follow(CdcStopPoint::Open);
         }
@@ -218,27 +216,24 @@ fn leftover_write_block_message(side: Side, why: &str) -> String {
 impl Job {
     /// Returns whether the job has been cut over, after which only the user can end it.
     fn retries_indefinitely(&self) -> bool {
-        self.phase == Phase::CutOver && self.ending.is_none()
+        self.phase() == Phase::CutOver && self.ending().is_none()
     }
 
     fn has_open_follow(&self) -> bool {
-        let mut open = self.index.tasks.iter();
-        open.any(|no| matches!(self.tasks[no.0 as usize].kind, TaskKind::Follow { .. }))
+        let mut open = self.units.index().tasks.iter();
+        open.any(|no| matches!(self.units[no].kind, TaskKind::Follow { .. }))
     }
 
     /// Returns whether this attempt may have created triggers or events on the target.
     fn may_have_created_triggers(&self) -> bool {
         let has_started = |task: &Task| task.kind == TaskKind::Objects && task.epoch > Epoch(0);
         let has_writers = |plan: &Plan| schema_changes::writing_objects(plan).next().is_some();
-        self.plan.as_deref().is_some_and(has_writers) && self.live_tasks().any(has_started)
+        self.plan.as_deref().is_some_and(has_writers) && self.units.live_tasks().any(has_started)
     }
 
     fn reset_object_tasks(&mut self) {
-        for task in self.tasks.iter_mut() {
-            if task.kind.makes_objects() && task.stage == TaskStage::Done {
-                task.stage = TaskStage::Dropped;
-            }
-        }
+        self.units
+            .drop_matching_tasks(|task| task.kind.makes_objects() && task.stage == TaskStage::Done);
     }
 
     pub(super) fn add_unblock_task(&mut self) {
@@ -265,7 +260,7 @@ impl Job {
     /// Removes both write blocks after an aborted first cutover. After later attempts the inactive
     /// side stays blocked.
     pub(super) fn add_write_block_removal(&mut self) {
-        if self.phase == Phase::Following {
+        if self.phase() == Phase::Following {
             self.add_cutover_task(CutoverOperation::Disarm { side: Side::Source });
             self.add_cutover_task(CutoverOperation::Disarm { side: Side::Target });
         }
@@ -276,7 +271,7 @@ impl Job {
     /// applications would depend on Sterna's account.
     pub(super) fn add_block_trigger_removal(&mut self) {
         // The removal would outdate the fencing token of a pending task that enables writes.
-        let is_due = self.phase == Phase::CutOver
+        let is_due = self.phase() == Phase::CutOver
             && self.describe_pending_opening().is_none()
             && self
                 .plan
@@ -287,18 +282,18 @@ impl Job {
             let side = self.authority;
             let mut task = self.cutover_task(attempt, CutoverOperation::Disarm { side });
             task.held = true;
-            self.add_task(TaskKind::Cutover(Box::new(task)));
+            self.units.add_task(TaskKind::Cutover(Box::new(task)));
         }
     }
 
     /// Drops a removal of triggers that is not running, because a new attempt needs them.
     pub(super) fn drop_waiting_trigger_removal(&mut self) {
-        for no in self.index.tasks.iter().collect::<Vec<_>>() {
-            let task = &self.tasks[no.0 as usize];
+        for no in self.units.index().tasks.iter().collect::<Vec<_>>() {
+            let task = &self.units[no];
             if matches!(&task.kind, TaskKind::Cutover(step) if step.drops_only_triggers())
                 && matches!(task.stage, TaskStage::Waiting { .. })
             {
-                self.set_task_stage(no, TaskStage::Dropped);
+                self.units.set_task_stage(no, TaskStage::Dropped);
             }
         }
     }
@@ -308,13 +303,14 @@ impl Job {
     pub(super) fn add_deferred_actions(&mut self) -> bool {
         let round = self.cutover.as_deref_mut();
         let once_more = round.map(|cutover| std::mem::take(&mut cutover.once_more));
-        let before = self.tasks.len();
+        let before = self.units.task_list().len();
         for (act, not_before) in once_more.unwrap_or_default() {
-            let no = TaskNo(self.tasks.len() as u32);
+            let no = TaskNo(self.units.task_list().len() as u32);
             self.add_cutover_task(act);
-            self.set_task_stage(no, TaskStage::Waiting { not_before });
+            self.units
+                .set_task_stage(no, TaskStage::Waiting { not_before });
         }
-        self.tasks.len() > before
+        self.units.task_list().len() > before
     }
 
     /// Returns compensating actions for hooks whose worker was lost. Such a hook may still be
@@ -323,7 +319,7 @@ impl Job {
     fn orphaned_hook_actions(&self) -> Vec<(CutoverOperation, Millis)> {
         let (round, authority) = (self.cutover.as_deref(), self.authority);
         let mut repeats = Vec::new();
-        for task in &self.tasks {
+        for task in self.units.task_list() {
             let TaskKind::Cutover(step) = &task.kind else {
                 continue;
             };
@@ -361,8 +357,8 @@ impl Job {
     /// On a repeated completion request, abandons write block removals that have been failing for
     /// minutes, and records what remains on that server.
     pub(super) fn abandon_write_blocks(&mut self) {
-        for no in self.index.tasks.iter().collect::<Vec<_>>() {
-            let task = &self.tasks[no.0 as usize];
+        for no in self.units.index().tasks.iter().collect::<Vec<_>>() {
+            let task = &self.units[no];
             let TaskKind::Cutover(step) = &task.kind else {
                 continue;
             };
@@ -378,7 +374,7 @@ impl Job {
             let why = why.map_or("its worker was lost", |why| why.what.as_str());
             let left = leftover_write_block_message(*side, why);
             self.left.push(left);
-            self.set_task_stage(no, TaskStage::Dropped);
+            self.units.set_task_stage(no, TaskStage::Dropped);
         }
     }
 
@@ -386,8 +382,8 @@ impl Job {
     pub(super) fn add_cutover_cleanup(&mut self, lift: bool) {
         // Background tasks would be retried forever. The job's final cleanup releases the source
         // again, and reports an error if that fails.
-        for no in self.index.tasks.iter().collect::<Vec<_>>() {
-            let task = &self.tasks[no.0 as usize];
+        for no in self.units.index().tasks.iter().collect::<Vec<_>>() {
+            let task = &self.units[no];
             if !self.is_background_task(&task.kind) {
                 continue;
             }
@@ -400,7 +396,7 @@ impl Job {
                 let left = leftover_write_block_message(self.authority.other(), why);
                 self.left.push(left);
             }
-            self.set_task_stage(no, TaskStage::Dropped);
+            self.units.set_task_stage(no, TaskStage::Dropped);
         }
         let side = self.authority;
         self.add_cutover_task(CutoverOperation::Disarm { side });

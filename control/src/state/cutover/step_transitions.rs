@@ -266,7 +266,7 @@ impl State {
             .secured
             .clone()
             .expect("a replicating job has a start position");
-        stream.add_task(TaskKind::Drain(Box::new(DrainTask {
+        stream.units.add_task(TaskKind::Drain(Box::new(DrainTask {
             from,
             seal: to == DrainMode::CatchUpAndFence,
             look: to == DrainMode::CheckLateWrites,
@@ -316,7 +316,7 @@ impl State {
             .get_mut(&stream)
             .expect("a cutover has a replication job");
         if stream.copies_large_objects() {
-            stream.add_task(TaskKind::LargeObjects { last: true });
+            stream.units.add_task(TaskKind::LargeObjects { last: true });
         }
         stream.add_cutover_verification(were_compared);
         stream.add_blocked_view_comparison();
@@ -410,7 +410,8 @@ impl Job {
 
     pub(super) fn add_cutover_task(&mut self, act: CutoverOperation) {
         if let Some(cutover) = self.cutover.as_deref() {
-            self.add_task(TaskKind::Cutover(Box::new(self.cutover_task(cutover, act))));
+            self.units
+                .add_task(TaskKind::Cutover(Box::new(self.cutover_task(cutover, act))));
         }
     }
 
@@ -426,7 +427,7 @@ impl Job {
             act,
             dry_run: cutover.dry_run,
             proven: VerificationCoverage::Never,
-            is_first: self.phase == Phase::Following,
+            is_first: self.phase() == Phase::Following,
             dropped: cutover.dropped.clone(),
             mirrored: cutover.switch.mirrored,
             without_reverse: cutover.switch.without_reverse,
@@ -442,7 +443,7 @@ impl Job {
     /// Returns whether the current attempt has added a task that calls this hook.
     pub(super) fn has_hook_task(&self, kind: HookKind) -> bool {
         let round = self.cutover.as_deref().map(|cutover| cutover.round);
-        self.tasks.iter().any(|task| match &task.kind {
+        self.units.task_list().iter().any(|task| match &task.kind {
             TaskKind::Cutover(step) => {
                 matches!(step.act, CutoverOperation::Hook { hook, .. } if hook == kind)
                     && Some(step.round) == round
@@ -479,15 +480,15 @@ impl Job {
 
     /// Returns whether any task that the current cutover step waits for is unfinished.
     fn has_open_step(&self) -> bool {
-        let mut open = self.index.tasks.iter();
-        open.any(|no| !self.is_background_task(&self.tasks[no.0 as usize].kind))
+        let mut open = self.units.index().tasks.iter();
+        open.any(|no| !self.is_background_task(&self.units[no].kind))
     }
 
     /// Drops all unfinished tasks except background tasks.
     pub(super) fn drop_step_tasks(&mut self) {
-        for no in self.index.tasks.iter().collect::<Vec<_>>() {
-            if !self.is_background_task(&self.tasks[no.0 as usize].kind) {
-                self.set_task_stage(no, TaskStage::Dropped);
+        for no in self.units.index().tasks.iter().collect::<Vec<_>>() {
+            if !self.is_background_task(&self.units[no].kind) {
+                self.units.set_task_stage(no, TaskStage::Dropped);
             }
         }
     }

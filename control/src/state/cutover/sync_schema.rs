@@ -25,7 +25,7 @@ impl State {
         let cutover = self.jobs[&id].cutover.as_deref()?;
         let stream = self.jobs.get(&cutover.stream)?;
         let migrates_schema = cutover.stream == id || stream.spec.reverses_ddl();
-        (migrates_schema && stream.phase == Phase::Following).then_some(cutover.stream)
+        (migrates_schema && stream.phase() == Phase::Following).then_some(cutover.stream)
     }
 
     /// Adds a cutover task to the attempt's replication job, whose source is the old side.
@@ -37,7 +37,7 @@ impl State {
         let (stream, mut task) = (cutover.stream, job.cutover_task(cutover, act));
         let stream = self.existing_job(stream);
         task.dropped = stream.skipped_tables().collect();
-        stream.add_task(TaskKind::Cutover(Box::new(task)));
+        stream.units.add_task(TaskKind::Cutover(Box::new(task)));
     }
 
     /// Lets the new side catch up and then pauses replication, since applying changes would block on
@@ -58,7 +58,12 @@ impl State {
             return false;
         };
         let job = self.existing_job(stream);
-        let has_more = match job.tasks.last().map(|task| task.kind.first_member()) {
+        let has_more = match job
+            .units
+            .task_list()
+            .last()
+            .map(|task| task.kind.first_member())
+        {
             Some(TaskKind::Follow { .. }) => {
                 job.batched(|job| job.add_late_indexes() || job.add_final_foreign_keys())
             }
@@ -72,7 +77,7 @@ impl State {
             _ => return false,
         };
         if !has_more {
-            job.add_task(TaskKind::Catalogue {
+            job.units.add_task(TaskKind::Catalogue {
                 mark: Some(BEFORE_CUTOVER),
             });
         }
@@ -251,7 +256,7 @@ impl Job {
         let altered = altered.filter(|table| !self.skips_table(**table));
         let tables: Vec<TableNo> = altered.copied().collect();
         for table in &tables {
-            self.add_task(TaskKind::Index { table: *table });
+            self.units.add_task(TaskKind::Index { table: *table });
         }
         !tables.is_empty()
     }

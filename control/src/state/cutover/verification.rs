@@ -56,7 +56,7 @@ impl State {
         if self.predates_doubt(id, verification) {
             return failed("the last verification began before a failover or resync".to_owned());
         }
-        let age_ms = self.now.since(verification.ended_at.unwrap_or_default());
+        let age_ms = self.now.since(verification.ended_at().unwrap_or_default());
         let minutes = age_ms / 60_000;
         if age_ms <= max_ms {
             Check::passed(
@@ -93,13 +93,14 @@ impl State {
     /// occurred.
     pub(crate) fn refresh_verification_coverage(&mut self, id: JobId, no: TaskNo) {
         let is_check = |task: &Task| matches!(&task.kind, TaskKind::Cutover(step) if step.act == CutoverOperation::Look);
-        if !self.jobs[&id].task(no).is_some_and(is_check) {
+        if !self.jobs[&id].units.task(no).is_some_and(is_check) {
             return;
         }
         let coverage = self.verification_coverage(id);
         let job = self.jobs.get_mut(&id).expect("the job of the task exists");
-        if let TaskKind::Cutover(step) = &mut job.tasks[no.0 as usize].kind {
+        if let TaskKind::Cutover(mut step) = job.units[no].kind.clone() {
             step.proven = coverage;
+            job.units.set_task_kind(no, TaskKind::Cutover(step));
         }
     }
 
@@ -227,7 +228,7 @@ impl Job {
         let is_full = options.sample_permille.is_none() && options.columns.is_empty();
         let (left, right) = (&self.spec, &stream.spec);
         let same = left.include == right.include && left.exclude == right.exclude;
-        self.phase == Phase::Completed
+        self.phase() == Phase::Completed
             && is_full
             && options.following.as_ref() == Some(&stream.uid)
             && same
@@ -306,7 +307,7 @@ impl Job {
             let totals = &mut self.totals[table.0 as usize];
             (totals.unread, totals.verified, totals.written_since) = (1, false, false);
             totals.rows_compared = 0;
-            self.add_task(TaskKind::Compare {
+            self.units.add_task(TaskKind::Compare {
                 table,
                 at: at.clone(),
                 part: None,
@@ -344,25 +345,27 @@ fn within_time_budget(sizes: &[(u64, u32)]) -> &[(u64, u32)] {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::state::Stage;
+    use crate::state::job::run::{Outcome, Run};
     use common::base::id::{JobUid, Millis, WorkerId};
     use common::cutover::{CutoverTask, Side};
     use common::protocol::messages::WorkerHello;
     use common::spec::job::{Endpoint, JobPurpose, JobSpec};
     use common::verify::VerifyOptions;
 
-    fn job(purpose: JobPurpose, phase: Phase, at: Millis) -> Job {
+    fn job(purpose: JobPurpose, stage: Stage, at: Millis) -> Job {
         let (source, target) = (Endpoint::new("sqlite:a"), Endpoint::new("sqlite:b"));
         let mut spec = JobSpec::new("shop", source, target);
         spec.purpose = purpose;
         let mut job = Job::new(JobUid(at.0.to_string()), spec, at);
-        job.phase = phase;
+        job.stage = stage;
         job
     }
 
     #[test]
     fn verification_age_is_computed_at_assignment() {
-        let mut main = job(JobPurpose::Migrate, Phase::Following, Millis(0));
-        main.add_task(TaskKind::Cutover(Box::new(CutoverTask {
+        let mut main = job(JobPurpose::Migrate, Stage::Following, Millis(0));
+        main.units.add_task(TaskKind::Cutover(Box::new(CutoverTask {
             round: 1,
             to: Side::Target,
             act: CutoverOperation::Look,
@@ -378,7 +381,11 @@ mod tests {
             following: Some(main.uid.clone()),
             ..VerifyOptions::default()
         };
-        let verification = job(JobPurpose::Verify(options), Phase::Completed, Millis(1_000));
+        let mut verification = job(JobPurpose::Verify(options), Stage::Verifying, Millis(1_000));
+        verification.run = Run::Ended {
+            outcome: Outcome::Completed,
+            at: Millis(1_000),
+        };
         let mut state = State {
             now: Millis(61_000),
             ..State::default()
@@ -394,7 +401,7 @@ mod tests {
         state.register_worker(hello).expect("a new one");
         let given = state.assign_task(JobId(1), TaskNo(0), WorkerId(1));
         given.expect("it waits");
-        let task = state.jobs[&JobId(1)].task(TaskNo(0));
+        let task = state.jobs[&JobId(1)].units.task(TaskNo(0));
         let coverage = task.map(|task| match &task.kind {
             TaskKind::Cutover(step) => step.proven,
             other => panic!("{other:?}"),

@@ -41,7 +41,7 @@ impl Job {
 
     /// Records the assignment of a step that succeeds only on a worker that has checked the hooks.
     pub(crate) fn record_cutover_worker(&mut self, no: TaskNo, worker: WorkerId) {
-        if let TaskKind::Cutover(step) = &self.tasks[no.0 as usize].kind
+        if let TaskKind::Cutover(step) = &self.units[no].kind
             && (step.act == CutoverOperation::Look || step.needs_checked_hooks())
         {
             self.cutover_evidence.checked_worker = Some(worker);

@@ -39,7 +39,7 @@ impl State {
             .collect();
         if !late.is_empty() {
             let names: Vec<String> = late.iter().map(ToString::to_string).collect();
-            let what = format!("{}; the job is {}", names.join(", "), job.phase);
+            let what = format!("{}; the job is {}", names.join(", "), job.phase());
             return Err(Rejected::Refused(Failure::new(Code::OptionFixed, what)));
         }
         job.check_placement_verified(&spec)?;
@@ -93,10 +93,10 @@ impl State {
 
 impl Job {
     fn check_not_ended(&self) -> Result<(), Rejected> {
-        if matches!(self.phase, Phase::Completed | Phase::Cancelled) {
-            return Err(Rejected::WrongState(format!("the job is {}", self.phase)));
+        if matches!(self.phase(), Phase::Completed | Phase::Cancelled) {
+            return Err(Rejected::WrongState(format!("the job is {}", self.phase())));
         }
-        if self.intent == Intent::Cancel || self.ending.is_some() {
+        if self.intent == Intent::Cancel || self.ending().is_some() {
             return Err(Rejected::WrongState("the job is ending".to_owned()));
         }
         Ok(())
@@ -104,7 +104,7 @@ impl Job {
 
     /// Rejects options with which a shard would end without a cutover and without verification.
     fn check_placement_verified(&self, spec: &JobSpec) -> Result<(), Rejected> {
-        if self.phase == Phase::CutOver || (spec.follow == FollowMode::Live && !self.complete) {
+        if self.phase() == Phase::CutOver || (spec.follow == FollowMode::Live && !self.complete) {
             return Ok(());
         }
         spec.require_placement_check().map_err(Rejected::Refused)
@@ -245,14 +245,6 @@ impl Job {
             (is_conditional && declared != amended.throttle).then_some(declared);
     }
 
-    /// Returns the current phase, or for a failed job the phase in which it would resume.
-    pub(crate) fn effective_phase(&self) -> Phase {
-        match self.phase {
-            Phase::Failed => self.failed_in.unwrap_or(Phase::Checking),
-            phase => phase,
-        }
-    }
-
     fn allows_late_change(&self, change: &OptionChange, spec: &JobSpec) -> bool {
         match (change.key, &self.plan) {
             // These options define the job's identity.
@@ -285,10 +277,10 @@ impl Job {
                     .iter()
                     .flat_map(|it| [it.source.full_name(), it.target.full_name()]);
                 let is_in_time = (is_copied && self.is_followed())
-                    || (self.phase == Phase::CutOver
+                    || (self.phase() == Phase::CutOver
                         && (can_translate_schema(spec, plan) || spec.is_sharded())
                         && names.all(is_unchanged))
-                    || (self.phase == Phase::Failed && self.excludes_only_objects(spec));
+                    || (self.phase() == Phase::Failed && self.excludes_only_objects(spec));
                 let is_allowed = is_own && !plan.loses_merged_cascades(spec);
                 grows && is_in_time && is_allowed && !self.is_cutting_over()
             }
@@ -325,11 +317,11 @@ impl Job {
         self.revision += 1;
         let Some(plan) = &mut self.plan else {
             // An inspection with the old options is no longer valid.
-            if self.phase != Phase::Failed {
+            if self.phase() != Phase::Failed {
                 self.drop_tasks();
                 self.catalog = None;
-                self.phase = Phase::Checking;
-                self.begin_phase();
+                self.stage = crate::state::Stage::Checking;
+                self.begin_stage();
             }
             return;
         };

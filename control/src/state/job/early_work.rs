@@ -86,17 +86,17 @@ impl State {
         if class == ErrorClass::Fenced || failure.code == Code::Unreachable {
             return false;
         }
-        match job.tasks[no.0 as usize].kind.clone() {
+        match job.units[no].kind.clone() {
             TaskKind::Batch(members) => {
                 let retries = members.into_iter().map(TaskKind::into_retry);
-                retries.for_each(|kind| job.add_task(kind))
+                retries.for_each(|kind| job.units.add_task(kind))
             }
             kind if job.is_optional(&kind)
                 || job.defer_rejected_part(&kind, failure)
                 || job.await_correction(&kind, failure, self.now) => {}
             _ => return false,
         }
-        job.set_task_stage(no, TaskStage::Dropped);
+        job.units.set_task_stage(no, TaskStage::Dropped);
         if job.is_resyncing() {
             // A cutover drives the rounds of its final sync.
             self.advance_cutover(lease.job);
@@ -113,7 +113,7 @@ impl Job {
             TaskKind::EarlyIndexes { .. }
             | TaskKind::Analyze { .. }
             | TaskKind::ProbeWrites { .. } => true,
-            TaskKind::Verify { at_source, .. } => !at_source && self.phase == Phase::Copying,
+            TaskKind::Verify { at_source, .. } => !at_source && self.phase() == Phase::Copying,
             _ => false,
         }
     }
@@ -125,7 +125,11 @@ impl Job {
 
     /// Starts the work on the tables that are already copied when the Copying phase begins.
     pub(super) fn restart_early_work(&mut self) {
-        self.early.replay_started = self.tasks.iter().any(|task| task.kind.moves_target());
+        self.early.replay_started = self
+            .units
+            .task_list()
+            .iter()
+            .any(|task| task.kind.moves_target());
         self.on_partitions_committed((0..self.totals.len() as u32).map(TableNo));
     }
 
@@ -134,7 +138,7 @@ impl Job {
     pub(crate) fn on_partitions_committed(&mut self, tables: impl IntoIterator<Item = TableNo>) {
         let mut due = Vec::from_iter(tables);
         due.retain(|table| !self.waits_for_end_of_copy(*table));
-        if self.committed() as usize == self.partitions.len() {
+        if self.units.committed() as usize == self.units.partitions().len() {
             let all = (0..self.totals.len() as u32).map(TableNo);
             due.extend(all.filter(|table| self.waits_for_end_of_copy(*table)));
         }
@@ -159,7 +163,7 @@ impl Job {
             return;
         }
         if self.builds_key_after_rows(table) {
-            self.add_task(TaskKind::Key { table });
+            self.units.add_task(TaskKind::Key { table });
         } else {
             self.add_early_indexes(table);
         }
@@ -186,7 +190,8 @@ impl Job {
         let builds = names.chunks(if is_concurrent { 1 } else { usize::MAX });
         self.early.index_builds.insert(table, builds.len() as u32);
         for indexes in builds.map(<[String]>::to_vec) {
-            self.add_task(TaskKind::EarlyIndexes { table, indexes });
+            self.units
+                .add_task(TaskKind::EarlyIndexes { table, indexes });
         }
         if names.is_empty() {
             self.record_early_indexes(table);
@@ -214,13 +219,13 @@ impl Job {
     pub(super) fn record_early_indexes(&mut self, table: TableNo) {
         match self.early.index_builds.remove(&table) {
             Some(open @ 2..) => _ = self.early.index_builds.insert(table, open - 1),
-            _ if self.is_finished_early(table) => self.add_task(TaskKind::Analyze { table }),
+            _ if self.is_finished_early(table) => self.units.add_task(TaskKind::Analyze { table }),
             _ => {}
         }
     }
 
     pub(super) fn record_statistics(&mut self, table: TableNo) {
-        let Some(plan) = self.plan.clone().filter(|_| self.phase == Phase::Copying) else {
+        let Some(plan) = self.plan.clone().filter(|_| self.phase() == Phase::Copying) else {
             return;
         };
         self.early.analyzed.insert(table);
@@ -240,7 +245,7 @@ impl Job {
         if !self.is_followed() {
             self.add_early_read_back(table);
         } else if let Some(mark) = self.mark.clone() {
-            self.add_task(TaskKind::ProbeWrites { table, mark });
+            self.units.add_task(TaskKind::ProbeWrites { table, mark });
         }
     }
 
@@ -297,7 +302,7 @@ impl Job {
 
     /// Returns the source's and the target's horizon, if the final verification can use them.
     pub(crate) fn table_horizons(&self, table: TableNo) -> Option<(WriteCounters, WriteCounters)> {
-        let is_valid = self.phase == Phase::Verifying
+        let is_valid = self.phase() == Phase::Verifying
             && self.early.has_read_back(table)
             && self
                 .followed
@@ -356,7 +361,7 @@ impl Job {
             if self.is_small_table(table) && !is_parent {
                 small.push(TaskKind::Analyze { table });
             } else {
-                self.add_task(TaskKind::Analyze { table });
+                self.units.add_task(TaskKind::Analyze { table });
             }
         }
         self.add_batches(&small);

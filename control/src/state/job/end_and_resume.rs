@@ -1,18 +1,23 @@
 //! Ends a job by completion, failure or cancellation, and resumes a failed job.
 
+use super::run::{Outcome, Run, StopCause};
 use crate::state::table::transition::ReloadEvent;
-use crate::state::{Ending, EventKind, Intent, Job, PartitionStage, Phase, State};
+use crate::state::{Ending, EventKind, Intent, Job, Phase, Stage, State};
 use common::base::error_code::{Code, Failure};
-use common::base::id::{JobId, Millis};
+use common::base::id::{JobId, TableNo};
 use common::base::remedy::{Action, Remedy, RunMode};
-use common::protocol::lease::Epoch;
-use common::protocol::task::{ResolveUnit, TaskKind};
+use common::protocol::task::TaskKind;
 use common::spec::job::{BackupChainRole, FollowMode};
 
 impl State {
     /// Stops a job with an error. If the job may have changed the target, a resolve task first ends
     /// its open transactions.
-    pub(crate) fn fail(&mut self, id: JobId, mut failure: Failure) {
+    pub(crate) fn fail(&mut self, id: JobId, failure: Failure) {
+        self.fail_on_table(id, failure, None);
+    }
+
+    /// Like [`State::fail`], for a failure of the work on `table`.
+    pub(crate) fn fail_on_table(&mut self, id: JobId, failure: Failure, table: Option<TableNo>) {
         if self.cutover_handles_failure(id, &failure)
             || self.resync_automatically(id, &failure)
             || self.adopt_added_tables(id, &failure)
@@ -21,86 +26,68 @@ impl State {
             return;
         }
         let job = self.existing_job(id);
-        if failure.code == Code::NoSuchDatabase
-            && job.is_group_member()
-            && job.spec.moves_database_of_server()
-        {
-            failure = failure.fix("restore the database, or omit it with --exclude-database");
-        }
-        let is_final = job.spec.follow != FollowMode::Live || job.should_finish();
-        if is_final
-            && job.is_group_member()
-            && job.leads_cutover()
-            && job.spec.migrates_server_roles()
-        {
-            failure = failure.fix(
-                "this job also migrates the server's roles: if you exclude its database after another \
-                 member has completed, copy the remaining roles and role settings yourself",
-            );
-        }
-        let failure = match job.plan {
-            Some(_) => {
-                // Until the copy starts, there is nothing to resync.
-                let has_rows = job.phase > Phase::Creating || job.spec.has_rows();
-                job.spec
-                    .advised_for_plan(failure, has_rows && job.can_resync())
-            }
-            None => resume_instead_of_resync(failure),
+        let failure = add_remedies(job, failure);
+        let cause = StopCause {
+            failure: failure.clone(),
+            table,
         };
-        if let Some(ending) = job.ending {
+        if job.ending().is_some() {
             // The cleanup itself failed permanently. Report that; the next resume or cancel retries
             // it.
-            job.unfinished = Some(ending).filter(|ending| *ending != Ending::Failed);
-            job.failure = Some(failure.clone());
-            job.failed_in.get_or_insert(job.phase);
+            let unfinished = job.run.unfinished();
             job.drop_tasks();
-            job.ending = None;
             job.intent = Intent::Run;
             self.log(Some(id), EventKind::JobFailed { failure });
-            return self.enter_phase(id, Phase::Failed);
+            return self.record_end(id, Outcome::Failed { cause, unfinished });
         }
         if job.recovers_from_drift(&failure) || job.recovers_by_sync(&failure) {
             // Return to replication, as if the job had been resumed.
             job.drop_tasks();
             job.add_trigger_removal();
-            self.enter_phase(id, Phase::Following);
+            self.enter_stage(id, Stage::Following);
             return self.advance(id);
         }
-        job.failure = Some(failure.clone());
-        if job.spec.reload.is_some() {
+        let outcome = if job.spec.reload.is_some() {
             // A reload cannot be resumed; a new one starts from scratch.
             self.record_failed_reload(id, &failure);
-            self.log(Some(id), EventKind::JobFailed { failure });
-            return self.end_job(id, Ending::Cancelled);
-        }
-        job.failed_in = Some(job.phase);
+            Outcome::Cancelled { cause: Some(cause) }
+        } else {
+            let unfinished = None;
+            Outcome::Failed { cause, unfinished }
+        };
         self.log(Some(id), EventKind::JobFailed { failure });
-        self.end_job(id, Ending::Failed);
+        self.end_job(id, outcome);
+    }
+
+    pub(crate) fn complete_job(&mut self, id: JobId) {
+        self.end_job(id, Outcome::Completed);
+    }
+
+    pub(crate) fn cancel_job(&mut self, id: JobId) {
+        let cause = self.jobs[&id].run.cause().cloned();
+        self.end_job(id, Outcome::Cancelled { cause });
     }
 
     /// Starts ending a job: revokes all leases, issues epochs that no stale worker holds, and
     /// schedules the target's cleanup with them.
-    pub(crate) fn end_job(&mut self, id: JobId, ending: Ending) {
-        let now = self.now;
-
+    fn end_job(&mut self, id: JobId, outcome: Outcome) {
+        let (now, ending) = (self.now, outcome.ending());
         if ending != Ending::Failed {
             self.cancel_reverse_jobs(id);
         }
         let job = self.existing_job(id);
-        if ending == Ending::Cancelled && job.ending == Some(Ending::Cancelled) {
+        if matches!(job.phase(), Phase::Completed | Phase::Cancelled)
+            || (ending == Ending::Cancelled && job.ending() == Some(Ending::Cancelled))
+        {
             return;
         }
         let touched = job.plan.is_some() && !job.only_reads();
-        if ending == Ending::Cancelled && job.phase == Phase::Failed {
-            job.phase = job.failed_in.unwrap_or(Phase::Checking);
-        }
+        job.run = Run::Ending(outcome.clone());
         job.drop_tasks();
         job.failover.abandon();
-        job.unfinished = None;
-        let units = job.revoke_partitions(now);
+        let units = job.units.revoke_partitions(now);
         if touched {
             let partitions = job.ledger_rows();
-            job.ending = Some(ending);
             let drop_bookkeeping = ending != Ending::Failed;
             // After a completed base backup, the source keeps its change log for incremental
             // backups.
@@ -108,9 +95,9 @@ impl State {
                 ending == Ending::Completed && job.spec.chain == Some(BackupChainRole::Begins);
             let releases = drop_bookkeeping || job.is_lost_reverse_replication();
             if releases && job.has_attempted_cdc_setup() && !stays {
-                job.add_task(TaskKind::Release);
+                job.units.add_task(TaskKind::Release);
             }
-            job.add_task(TaskKind::Resolve {
+            job.units.add_task(TaskKind::Resolve {
                 units,
                 drop_bookkeeping,
                 completes: ending == Ending::Completed,
@@ -120,39 +107,59 @@ impl State {
             if ending != Ending::Failed
                 && let Some((reload, _)) = self.reload_of(id)
             {
-                self.end_job(reload, Ending::Cancelled);
+                self.cancel_job(reload);
             }
             return;
         }
-        let phase = match ending {
-            Ending::Completed => Phase::Completed,
-            Ending::Failed => Phase::Failed,
-            Ending::Cancelled => Phase::Cancelled,
-        };
-        self.enter_phase(id, phase);
+        self.record_end(id, outcome);
     }
 
-    /// Resumes a failed job in the phase in which it failed.
-    pub(crate) fn resume(&mut self, id: JobId) {
+    /// Ends a job whose cleanup is done or not needed.
+    pub(crate) fn record_end(&mut self, id: JobId, outcome: Outcome) {
         let now = self.now;
         let job = self.existing_job(id);
-        if let Some(failure) = job.failure.clone() {
-            self.continue_on_new_target(id, &failure);
+        let (from, to) = (job.phase(), outcome.ending().into());
+        (job.run, job.phase_since) = (Run::Ended { outcome, at: now }, now);
+        job.stop_log_retention();
+        if let Some(membership) = &mut job.membership {
+            membership.is_admitted = false;
+        }
+        let parent = job.spec.reload.as_ref().map(|reload| reload.of);
+        let main = job.spec.reverse.as_ref().map(|reverse| reverse.of);
+        self.log(Some(id), EventKind::PhaseChanged { from, to });
+        self.pass_on_to_parent(id);
+        self.evict_ended_jobs();
+        if let Some(parent) = parent {
+            self.after_reload(parent);
+        }
+        // A parent job that is ending waits for its reverse replication job.
+        let is_ending = |main: &JobId| self.job(*main).is_some_and(|job| job.ending().is_some());
+        if let Some(main) = main.filter(is_ending) {
+            self.advance(main);
+        }
+    }
+
+    /// Resumes a failed or reconciled job in the stage in which it stopped.
+    pub(crate) fn resume(&mut self, id: JobId) {
+        let now = self.now;
+        let failure = self.jobs[&id].failure().cloned();
+        if let Some(failure) = &failure {
+            self.continue_on_new_target(id, failure);
         }
         let job = self.existing_job(id);
-        job.failed_on = None;
-        let phase = job.failed_in.take().unwrap_or(Phase::Checking);
-        if let Some(ending) = job.unfinished.take() {
-            job.failure = None;
-            job.ended_at = None;
-            // The phase's work is done, so only the cleanup is retried.
-            job.phase_since = now;
-            let from = std::mem::replace(&mut job.phase, phase);
-            self.log(Some(id), EventKind::PhaseChanged { from, to: phase });
-            return self.end_job(id, ending);
+        let stage = job.stage;
+        if let Some(ending) = job.run.unfinished() {
+            // The stage's work is done, so only the cleanup is retried.
+            let (from, to) = (job.phase(), stage.into());
+            (job.run, job.phase_since) = (Run::Active, now);
+            self.log(Some(id), EventKind::PhaseChanged { from, to });
+            return match ending {
+                Ending::Completed => self.complete_job(id),
+                _ => self.cancel_job(id),
+            };
         }
-        if let Some(failure) = job.failure.take() {
-            job.queue_reload_for_failure(&failure, phase);
+        if let Some(failure) = failure {
+            job.queue_reload_for_failure(&failure, stage.into());
             if failure.code == Code::SourceOther && job.plan.is_none() {
                 // The new revision makes the workers discard the server that they have pinned.
                 job.servers = None;
@@ -163,29 +170,53 @@ impl State {
         job.queue_remaining_reloads();
         job.record_reload_event(ReloadEvent::Resumed);
         job.reloads_failed = 0;
-        job.ended_at = None;
-        for partition in job.partitions.iter_mut() {
-            partition.attempts = 0;
-        }
-        self.restart_phase(id, phase);
+        job.units.forget_all_failures();
+        self.restart_stage(id, stage);
     }
 
-    /// Drops a job's tasks and begins the work of `phase` again.
-    pub(crate) fn restart_phase(&mut self, id: JobId, phase: Phase) {
+    /// Drops a job's tasks and begins the work of `stage` again.
+    pub(crate) fn restart_stage(&mut self, id: JobId, stage: Stage) {
         let job = self.existing_job(id);
         job.drop_tasks();
         let applies_changes = !job.to_reload.is_empty() || job.is_resyncing() || job.needs_sync();
-        let phase = match phase {
-            Phase::Planning => Phase::Checking,
+        let stage = match stage {
+            Stage::Planning => Stage::Checking,
             // Catch up first, so that any repairs are verified against the current source.
-            Phase::Verifying if job.can_resume_cdc() || applies_changes => Phase::Following,
+            Stage::Verifying if job.can_resume_cdc() || applies_changes => Stage::Following,
             other => other,
         };
-        if phase == Phase::Following || job.is_resyncing() {
+        if stage == Stage::Following || job.is_resyncing() {
             job.add_trigger_removal();
         }
-        self.enter_phase(id, phase);
+        self.enter_stage(id, stage);
         self.advance(id);
+    }
+}
+
+/// Adds the remedies that depend on the job, and adapts the others to it.
+fn add_remedies(job: &Job, mut failure: Failure) -> Failure {
+    if failure.code == Code::NoSuchDatabase
+        && job.is_group_member()
+        && job.spec.moves_database_of_server()
+    {
+        failure = failure.fix("restore the database, or omit it with --exclude-database");
+    }
+    let is_final = job.spec.follow != FollowMode::Live || job.should_finish();
+    if is_final && job.is_group_member() && job.leads_cutover() && job.spec.migrates_server_roles()
+    {
+        failure = failure.fix(
+            "this job also migrates the server's roles: if you exclude its database after another \
+                 member has completed, copy the remaining roles and role settings yourself",
+        );
+    }
+    match job.plan {
+        Some(_) => {
+            // Until the copy starts, there is nothing to resync.
+            let has_rows = job.phase() > Phase::Creating || job.spec.has_rows();
+            job.spec
+                .advised_for_plan(failure, has_rows && job.can_resync())
+        }
+        None => resume_instead_of_resync(failure),
     }
 }
 
@@ -200,33 +231,4 @@ fn resume_instead_of_resync(mut failure: Failure) -> Failure {
         failure.set_remedies(remedies, RunMode::Cluster);
     }
     failure
-}
-
-impl Job {
-    /// Revokes the partitions that were started but not committed, and gives them epochs that no
-    /// worker holds.
-    pub(crate) fn revoke_partitions(&mut self, now: Millis) -> Vec<ResolveUnit> {
-        let mut units = Vec::new();
-        for no in (0..self.partitions.len() as u32).map(common::base::id::PartitionNo) {
-            let partition = &self.partitions[no.0 as usize];
-            if partition.epoch == Epoch(0)
-                || matches!(partition.stage, PartitionStage::Committed { .. })
-            {
-                continue;
-            }
-            self.unassign_partition(no, now);
-            let partition = &mut self.partitions[no.0 as usize];
-            partition.epoch = partition.epoch.next();
-            let decided = match &partition.stage {
-                PartitionStage::Committing { decided, .. } => Some(decided.txn),
-                _ => None,
-            };
-            units.push(ResolveUnit {
-                partition: no,
-                fence: partition.epoch,
-                decided,
-            });
-        }
-        units
-    }
 }

@@ -89,7 +89,7 @@ impl State {
         self.retired.remove(&name);
         if members
             .iter()
-            .all(|id| self.jobs[id].phase == Phase::Completed)
+            .all(|id| self.jobs[id].phase() == Phase::Completed)
         {
             self.retired_groups.insert(name, members);
         } else {
@@ -117,13 +117,13 @@ impl State {
                     ),
                 );
             }
-            if !job.phase.is_ended() {
+            if !job.phase().is_ended() {
                 return refuse(
                     Code::WrongState,
-                    format!("job {own} is {}; complete or cancel it first", job.phase),
+                    format!("job {own} is {}; complete or cancel it first", job.phase()),
                 );
             }
-            if job.phase == Phase::Failed && !force {
+            if job.phase() == Phase::Failed && !force {
                 let what = format!(
                     "job {own} has failed and may still hold a replication slot or metadata tables; cancel it first, or \
                      add --force to leave them behind"
@@ -171,9 +171,9 @@ impl State {
             job.spec.purpose.is_migration() && newest == Some(id)
         };
         let mut ended: Vec<(JobId, &Job)> = self.jobs().collect();
-        ended.retain(|(_, job)| matches!(job.phase, Phase::Completed | Phase::Cancelled));
+        ended.retain(|(_, job)| matches!(job.phase(), Phase::Completed | Phase::Cancelled));
         let excess = ended.len().saturating_sub(ENDED_JOBS_MAX);
-        ended.sort_by_key(|(_, job)| job.ended_at);
+        ended.sort_by_key(|(_, job)| job.ended_at());
         ended.truncate(ended.len().saturating_sub(RECENT_JOBS_KEPT));
         let mut candidates: Vec<_> = ended
             .iter()
@@ -196,7 +196,7 @@ impl State {
             }
             // Runs of one name are evicted in order, so the last run decides.
             self.retired_groups.remove(&spec.name);
-            if job.phase == Phase::Completed {
+            if job.phase() == Phase::Completed {
                 self.retired
                     .insert(spec.name.clone(), RetiredJob::from_job(id, job));
             } else {

@@ -1,13 +1,14 @@
-//! Moves a job through its phases. Entering a phase adds its initial tasks or partitions; when the
+//! Moves a job through its stages. Entering a stage adds its initial tasks or partitions; when the
 //! last one finishes, the job advances. Also handles job submission, pausing, and task assignment
 //! and completion.
 
 use std::iter::repeat_n;
 use std::sync::Arc;
 
+use super::run::{Outcome, Run};
 use crate::state::copy::two_phase_commit::check_job_running;
 use crate::state::{
-    Applied, CopyConsistency, Ending, EventKind, Intent, Job, Partition, Phase, Rejected, State,
+    Applied, CopyConsistency, Ending, EventKind, Intent, Job, Phase, Rejected, Stage, State,
     TableTotals, TaskStage,
 };
 use common::base::error_code::Failure;
@@ -25,7 +26,7 @@ impl State {
             return Ok(Applied::Job(id));
         }
         if let Some((_, job)) = self.job_named(&spec.name)
-            && !matches!(job.phase, Phase::Completed | Phase::Cancelled)
+            && !matches!(job.phase(), Phase::Completed | Phase::Cancelled)
         {
             return Err(Rejected::JobExists(spec.name));
         }
@@ -33,7 +34,7 @@ impl State {
         let id = JobId(self.next_job);
         let name = spec.name.clone();
         let mut job = Job::new(uid, spec, self.now);
-        job.begin_phase();
+        job.begin_stage();
         self.jobs.insert(id, job);
         self.log(Some(id), EventKind::JobSubmitted { name });
         Ok(Applied::Job(id))
@@ -42,9 +43,9 @@ impl State {
     pub(crate) fn set_intent(&mut self, id: JobId, intent: Intent) -> Result<Applied, Rejected> {
         let job = self.job_mut(id)?;
         job.check_restored_intent(intent)?;
-        match (intent, job.phase) {
+        match (intent, job.phase()) {
             (_, Phase::Completed | Phase::Cancelled) => {
-                return Err(Rejected::WrongState(format!("the job is {}", job.phase)));
+                return Err(Rejected::WrongState(format!("the job is {}", job.phase())));
             }
             (Intent::Run, Phase::Failed) if job.spec.reload.is_some() => {
                 let what = "a failed reload cannot be resumed: cancel it and start a new one";
@@ -58,12 +59,12 @@ impl State {
                     "the job is being cancelled".to_owned(),
                 ));
             }
-            (Intent::Run, _) if job.ending.is_some() && job.restored.is_none() => {
+            (Intent::Run, _) if job.ending().is_some() && job.restored.is_none() => {
                 return Err(Rejected::WrongState("the job is still stopping".to_owned()));
             }
             _ => {}
         }
-        let failed = job.phase == Phase::Failed;
+        let failed = job.phase() == Phase::Failed;
         if job.intent != intent {
             job.intent = intent;
             job.outage = None;
@@ -85,7 +86,7 @@ impl State {
                 self.job_mut(id)?.begin_reconciliation()
             }
             Intent::Run if failed => self.resume(id),
-            Intent::Cancel => self.end_job(id, Ending::Cancelled),
+            Intent::Cancel => self.cancel_job(id),
             Intent::Pause => self.revoke_cdc_leases(id, None),
             Intent::Run => self.existing_job(id).retry_unfit_tables(),
         }
@@ -102,6 +103,7 @@ impl State {
         let now = self.now;
         let job = self.job_mut(id)?;
         let task = job
+            .units
             .task(no)
             .ok_or_else(|| Rejected::UnknownUnit(no.to_string()))?;
         // Cleanup tasks run even if the job is paused or cancelled.
@@ -109,8 +111,8 @@ impl State {
             task.kind,
             TaskKind::Resolve { .. } | TaskKind::Release | TaskKind::Reconcile
         );
-        if job.ending.is_none() || !is_cleanup {
-            check_job_running(job, job.phase)?;
+        if job.ending().is_none() || !is_cleanup {
+            check_job_running(job, job.phase())?;
         }
         if !matches!(task.stage, TaskStage::Waiting { .. }) {
             return Err(Rejected::WrongState(format!(
@@ -129,15 +131,13 @@ impl State {
         self.refresh_verification_coverage(id, no);
         self.admit_members(id);
         let job = self.job_mut(id)?;
-        let task = &mut job.tasks[no.0 as usize];
-        task.epoch = task.epoch.next();
-        task.assigned_at = now;
-        let (epoch, kind) = (task.epoch, task.kind.name().to_owned());
+        let epoch = job.units.lease_task(no, worker, now);
+        let task = &job.units[no];
+        let kind = task.kind.name().to_owned();
         if matches!(task.kind, TaskKind::Follow { .. }) && job.awaits_verification() {
             job.replay_worker = Some((worker, false));
         }
         job.record_cutover_worker(no, worker);
-        job.set_task_stage(no, TaskStage::Leased { worker });
         self.log(
             Some(id),
             EventKind::TaskAssigned {
@@ -154,37 +154,20 @@ impl State {
         }))
     }
 
-    /// Returns the job of a task lease, or rejects the lease if it is stale.
-    pub(crate) fn check_task_lease(&mut self, lease: Lease) -> Result<&mut Job, Rejected> {
-        let WorkUnit::Task(no) = lease.unit else {
-            return Err(Rejected::UnknownUnit(lease.unit.to_string()));
-        };
-        let job = self.job_mut(lease.job)?;
-        let task = job
-            .task(no)
-            .ok_or_else(|| Rejected::UnknownUnit(no.to_string()))?;
-        if task.epoch != lease.epoch || !matches!(task.stage, TaskStage::Leased { .. }) {
-            return Err(Rejected::StaleEpoch {
-                held: task.epoch,
-                presented: lease.epoch,
-            });
-        }
-        Ok(job)
-    }
-
     pub(crate) fn record_task(
         &mut self,
         lease: Lease,
         result: TaskResult,
     ) -> Result<Applied, Rejected> {
-        let job = self.check_task_lease(lease)?;
         let WorkUnit::Task(no) = lease.unit else {
-            unreachable!("the lease was checked to be a task lease")
+            return Err(Rejected::UnknownUnit(lease.unit.to_string()));
         };
+        let job = self.job_mut(lease.job)?;
+        job.units.check_lease(lease)?;
         if let TaskResult::Snapshot(SnapshotResult::Opened(opened, baseline)) = result {
             return self.record_opened(lease.job, no, opened, baseline);
         }
-        let kind = job.tasks[no.0 as usize].kind.clone();
+        let kind = job.units[no].kind.clone();
         let done = EventKind::TaskDone {
             task: no,
             kind: kind.name().to_owned(),
@@ -201,7 +184,7 @@ impl State {
         let owner = self.job_mut(owner.unwrap_or(lease.job))?;
         let outcome = owner.batched(|job| job.apply_task_result(&kind, result))?;
         let job = self.job_mut(lease.job)?;
-        job.set_task_stage(no, TaskStage::Done);
+        job.units.set_task_stage(no, TaskStage::Done);
         job.outage = None;
         self.log(Some(lease.job), done);
         self.log_position(lease.job, &kind);
@@ -233,14 +216,14 @@ impl State {
             return Ok(Applied::Done);
         }
         let layout = job.partition_layout();
-        job.partitions = repeat_n(Partition::default(), layout.len()).collect();
+        job.units.reset_partitions(layout.len());
         for (table, _, _) in &layout {
             job.totals[table.0 as usize].partitions += 1;
         }
         job.catalog = None;
         job.reindex();
         job.form_groups();
-        self.enter_phase(id, Phase::Creating);
+        self.enter_stage(id, Stage::Creating);
         Ok(Applied::Done)
     }
 
@@ -251,101 +234,86 @@ impl State {
         Ok(Applied::Done)
     }
 
-    /// Moves a job to a phase and adds the phase's initial tasks.
-    pub(crate) fn enter_phase(&mut self, id: JobId, to: Phase) {
+    /// Moves a job to a stage and adds the stage's initial tasks. A job that has stopped works again.
+    pub(crate) fn enter_stage(&mut self, id: JobId, stage: Stage) {
         let now = self.now;
         let job = self.existing_job(id);
-        let from = std::mem::replace(&mut job.phase, to);
-        job.phase_since = now;
+        let (from, to) = (job.phase(), stage.into());
+        if from == Phase::Failed || matches!(job.run, Run::Reconciling { .. }) {
+            job.run = Run::Active;
+        }
+        (job.stage, job.phase_since) = (stage, now);
         job.stop_log_retention();
-        job.batched(Job::begin_phase);
+        job.batched(Job::begin_stage);
         job.start_log_retention();
-        if to.is_ended() {
-            job.ended_at = Some(now);
-            if let Some(membership) = &mut job.membership {
-                membership.is_admitted = false;
-            }
-        }
-        let parent = job.spec.reload.as_ref().map(|reload| reload.of);
-        let main = job.spec.reverse.as_ref().map(|reverse| reverse.of);
-        if from != to || to.is_ended() {
+        if from != to {
             self.log(Some(id), EventKind::PhaseChanged { from, to });
-        }
-        if to.is_ended() {
-            self.pass_on_to_parent(id);
-            self.evict_ended_jobs();
-            if let Some(parent) = parent {
-                self.after_reload(parent);
-            }
-            // A parent job that is ending waits for its reverse replication job.
-            let is_ending =
-                |main: &JobId| self.jobs.get(main).is_some_and(|job| job.ending.is_some());
-            if let Some(main) = main.filter(is_ending) {
-                self.advance(main);
-            }
         }
     }
 
-    /// Advances a job if its current step is done, and continues through phases that have no work.
+    /// Advances a job if its current step is done, and continues through stages that have no work.
     pub(crate) fn advance(&mut self, id: JobId) {
         loop {
             let job = self.existing_job(id);
-            if job.phase.is_ended() || !job.step_is_done() || job.is_copying_snapshot() {
-                return;
-            }
-            if let Some(ending) = job.ending {
-                return self.enter_final_phase(id, ending);
+            match &job.run {
+                Run::Ended { .. } | Run::Reconciling { .. } => return,
+                _ if !job.step_is_done() || job.is_copying_snapshot() => return,
+                Run::Ending(outcome) => {
+                    let outcome = outcome.clone();
+                    return self.finish_cleanup(id, outcome);
+                }
+                Run::Active => {}
             }
             match job.review_rewrite() {
                 Err(failure) => return self.fail(id, failure),
                 Ok(true) => continue,
                 Ok(false) => {}
             }
-            let phase = job.phase;
+            let stage = job.stage;
             if self.advance_sync(id) {
                 continue;
             }
-            if phase == Phase::Following && (self.yield_to_cutover(id) || self.advance_reloads(id))
+            if stage == Stage::Following && (self.yield_to_cutover(id) || self.advance_reloads(id))
             {
                 return;
             }
             let job = self.existing_job(id);
-            match phase {
-                Phase::Checking => return self.enter_phase(id, Phase::Planning),
-                Phase::Creating if !job.spec.purpose.is_migration() => {
-                    self.enter_phase(id, Phase::Repairing);
+            match stage {
+                Stage::Checking => return self.enter_stage(id, Stage::Planning),
+                Stage::Creating if !job.spec.purpose.is_migration() => {
+                    self.enter_stage(id, Stage::Repairing);
                 }
-                Phase::Creating => self.enter_phase(id, Phase::Copying),
-                Phase::Copying if job.source_proof == CopyConsistency::Open => {
+                Stage::Creating => self.enter_stage(id, Stage::Copying),
+                Stage::Copying if job.source_proof == CopyConsistency::Open => {
                     if job.add_consistency_proof() {
                         return;
                     }
                 }
-                Phase::Copying => self.enter_phase(id, Phase::Indexing),
-                Phase::Indexing if job.batched(Job::add_foreign_keys) || job.add_statistics() => {}
+                Stage::Copying => self.enter_stage(id, Stage::Indexing),
+                Stage::Indexing if job.batched(Job::add_foreign_keys) || job.add_statistics() => {}
                 // Triggers are created last, because they would fire on replicated changes.
-                Phase::Indexing if job.needs_following_phase() => {
-                    self.enter_phase(id, Phase::Following)
+                Stage::Indexing if job.needs_following_phase() => {
+                    self.enter_stage(id, Stage::Following)
                 }
-                Phase::Indexing if job.add_objects() => {}
-                Phase::Following if job.batched(Job::add_following) => {}
-                // Resuming this phase tries again what the target has rejected.
-                Phase::Indexing => match job.require_accepted_omissions() {
+                Stage::Indexing if job.add_objects() => {}
+                Stage::Following if job.batched(Job::add_following) => {}
+                // Resuming this stage tries again what the target has rejected.
+                Stage::Indexing => match job.require_accepted_omissions() {
                     Err(failure) => return self.fail(id, failure),
-                    Ok(()) => self.enter_phase(id, Phase::Verifying),
+                    Ok(()) => self.enter_stage(id, Stage::Verifying),
                 },
-                Phase::Following => self.enter_phase(id, Phase::Verifying),
-                Phase::Verifying if job.batched(Job::add_row_verification) => {}
-                Phase::Verifying => match job.check_null_counts() {
+                Stage::Following => self.enter_stage(id, Stage::Verifying),
+                Stage::Verifying if job.batched(Job::add_row_verification) => {}
+                Stage::Verifying => match job.check_null_counts() {
                     Err(failure) => return self.fail(id, failure),
                     Ok(added) if added || job.add_final_checks() || job.add_drop() => {}
-                    Ok(_) => return self.end_job(id, Ending::Completed),
+                    Ok(_) => return self.complete_job(id),
                 },
-                Phase::Repairing if job.repairs_by_sync() && job.add_repair_step() => {}
-                Phase::Repairing => return self.end_job(id, Ending::Completed),
-                Phase::CutOver if job.complete => {
+                Stage::Repairing if job.repairs_by_sync() && job.add_repair_step() => {}
+                Stage::Repairing => return self.complete_job(id),
+                Stage::CutOver if job.complete => {
                     job.mark_changed_after_cutover();
-                    self.end_job(id, Ending::Completed);
+                    self.complete_job(id);
                     return;
                 }
                 _ => return,
@@ -354,14 +322,13 @@ impl State {
     }
 
     /// Ends a job whose own cleanup is done.
-    fn enter_final_phase(&mut self, id: JobId, ending: Ending) {
+    fn finish_cleanup(&mut self, id: JobId, outcome: Outcome) {
         // Reload and reverse replication jobs must finish their cleanup first.
         let others = self.reload_of(id).is_some() || self.has_active_reverse_job(id);
-        if ending != Ending::Failed && others {
+        if outcome.ending() != Ending::Failed && others {
             return;
         }
         let job = self.existing_job(id);
-        job.ending = None;
         // Users read only the report of the parent job.
         if let Some(parent) = job.spec.reverse.as_ref().map(|it| it.of)
             && let Some(items) = job.late_items.remove(super::inventory::CLEANUP_ITEMS)
@@ -369,12 +336,7 @@ impl State {
         {
             parent.late_items.insert(format!("cleanup {}", id.0), items);
         }
-        let phase = match ending {
-            Ending::Completed => Phase::Completed,
-            Ending::Failed => Phase::Failed,
-            Ending::Cancelled => Phase::Cancelled,
-        };
-        self.enter_phase(id, phase);
+        self.record_end(id, outcome);
     }
 }
 
@@ -392,40 +354,39 @@ impl Job {
             self.source_proof = CopyConsistency::Reread;
         } else {
             let counters = self.mark.clone();
-            self.add_task(TaskKind::Settle { mark: counters });
+            self.units.add_task(TaskKind::Settle { mark: counters });
             return true;
         }
         false
     }
 
-    /// Adds the initial tasks of the job's phase, on first entry or on resume.
-    pub(crate) fn begin_phase(&mut self) {
-        let is_reading = (Phase::Copying..=Phase::Verifying).contains(&self.phase);
+    /// Adds the initial tasks of the job's stage, on first entry or on resume.
+    pub(crate) fn begin_stage(&mut self) {
+        let is_reading = (Stage::Copying..=Stage::Verifying).contains(&self.stage);
         if is_reading && self.add_source_pinning() {
             return;
         }
-        match self.phase {
-            Phase::Checking => self.add_task(TaskKind::Inspect { slots: 0 }),
-            Phase::Creating => {
-                self.add_task(TaskKind::Create);
+        match self.stage {
+            Stage::Checking => self.units.add_task(TaskKind::Inspect { slots: 0 }),
+            Stage::Creating => {
+                self.units.add_task(TaskKind::Create);
                 self.add_cdc_setup();
             }
-            Phase::Copying => {
+            Stage::Copying => {
                 // A result from before the job stopped may be stale.
                 self.source_proof = CopyConsistency::Open;
                 self.restart_snapshot();
                 self.restart_early_work();
             }
             // Repairs could violate a unique index that is being built.
-            Phase::Indexing if self.is_resyncing() => {}
-            Phase::Indexing => self.add_indexes(),
-            Phase::Verifying if self.spec.purpose.is_migration() => self.add_final_verification(),
-            Phase::Repairing if self.repairs_by_sync() => {}
-            Phase::Verifying | Phase::Repairing => self.add_range_tasks(),
-            // These phases have no initial tasks: the leader plans, and `advance` adds the CDC
+            Stage::Indexing if self.is_resyncing() => {}
+            Stage::Indexing => self.add_indexes(),
+            Stage::Verifying if self.spec.purpose.is_migration() => self.add_final_verification(),
+            Stage::Repairing if self.repairs_by_sync() => {}
+            Stage::Verifying | Stage::Repairing => self.add_range_tasks(),
+            // These stages have no initial tasks: the leader plans, and `advance` adds the CDC
             // tasks.
-            Phase::Planning | Phase::Following | Phase::CutOver => {}
-            Phase::Completed | Phase::Failed | Phase::Cancelled => {}
+            Stage::Planning | Stage::Following | Stage::CutOver => {}
         }
     }
 }

@@ -1,5 +1,4 @@
-//! The replicated state of one job: its phase, partitions, tasks and expected servers, with
-//! in-memory indexes so that a leader tick need not scan every partition.
+//! The replicated state of one job: its stage, plan, work units and expected servers.
 
 mod change_address;
 mod change_options;
@@ -13,38 +12,34 @@ pub(super) mod phase;
 mod ported_objects;
 mod reservation;
 mod rewrite_plan;
+pub(super) mod run;
 mod sent_notifications;
 mod task_batches;
 mod task_creation;
 mod task_results;
-pub(super) mod task_state;
 mod throttle_reasons;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use rpds::RedBlackTreeSetSync;
 use serde::{Deserialize, Serialize};
 
 use self::change_address::ChangedHosts;
 use self::early_work::EarlyWork;
 use self::rewrite_plan::RewritePlan;
-use self::task_state::{OpenTasks, set_membership, set_shared_membership};
+use self::run::Run;
 use super::cdc::recovery_state::{Resync, SourceFailover, SyncQueue};
-use super::copy::partition_state::PartitionSplit;
 use super::copy::snapshot_state::SnapshotState;
 use super::table::alterations::Alterations;
 use super::table::record::TableRecords;
-use super::{CutoverAttempt, Ending, Intent, Partition, PartitionStage, Phase, Task};
+use super::{CutoverAttempt, Ending, Intent, Phase, Stage, Units};
 use crate::record::{SharedMap, SharedVec, record_fields};
 use common::base::error_code::{Code, Failure};
-use common::base::id::{JobId, JobUid, Millis, PartitionNo, TableNo, TaskNo, WorkerId};
+use common::base::id::{JobId, JobUid, Millis, TableNo, WorkerId};
 use common::cdc::{Checkpoint, StartPosition, UnreplicatedTables};
 use common::cutover::Side;
 use common::plan::Plan;
-use common::protocol::lease::Epoch;
-use common::protocol::task::TaskKind;
 use common::row::digest::Digest;
 use common::schema::inventory::Item;
 use common::schema::server_identity::JobServers;
@@ -116,22 +111,12 @@ pub struct Job {
     /// context.
     #[serde(default)]
     pub revision: u32,
-    pub phase: Phase,
+    pub stage: Stage,
+    /// What the user wants.
     pub intent: Intent,
-    pub ending: Option<Ending>,
-    pub failure: Option<Failure>,
-    /// The phase in which a failed job stopped and will resume.
-    pub failed_in: Option<Phase>,
-    /// The table whose work unit failed the job.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) failed_on: Option<TableNo>,
-    /// An ending whose cleanup failed. Some metadata may already be gone, so the job can only retry
-    /// that ending.
-    #[serde(default)]
-    pub unfinished: Option<Ending>,
+    pub(crate) run: Run,
     pub submitted_at: Millis,
     pub phase_since: Millis,
-    pub ended_at: Option<Millis>,
     /// The inspected catalog, kept only until planning ends. Of a large catalog, this is only the
     /// header; the state holds its pages separately.
     pub catalog: Option<Box<Catalog>>,
@@ -247,20 +232,15 @@ pub struct Job {
     /// See [`Job::current_outage`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) outage: Option<Box<outage::Outage>>,
-    /// Number of partitions that were copied again after a failure or a lost worker.
-    pub redone: u64,
-    /// The partition splits, in the order in which they were made.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) cuts: Vec<PartitionSplit>,
     /// Set from the restore of a cluster snapshot until the job is known to match its databases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) restored: Option<RestoreStage>,
     #[serde(default, skip_serializing_if = "CutoverEvidence::is_empty")]
     pub(crate) cutover_evidence: CutoverEvidence,
-    pub(crate) partitions: SharedVec<Partition>,
-    pub(crate) tasks: SharedVec<Task>,
+    pub units: Units,
+    /// Number of row differences in `differing`.
     #[serde(skip)]
-    pub(crate) index: JobIndex,
+    pub(crate) stored_differences: usize,
 }
 
 /// The digests of each table's NULL counts, as the source counted them and as they were read back.
@@ -289,78 +269,6 @@ pub(crate) struct Membership {
     pub run: JobId,
     /// Whether the job has been admitted with its group, which may precede its own inspection.
     pub is_admitted: bool,
-}
-
-/// In-memory indexes derived from a job. They are rebuilt after a Raft snapshot is loaded.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct JobIndex {
-    /// The table, class and buckets of each partition.
-    pub layout: SharedVec<(TableNo, u32, Vec<u32>)>,
-    /// The scheduling rank of each table, largest first. This leaves small work for the end, and
-    /// builds the largest table's key while others are copied.
-    pub table_ranks: Arc<[u32]>,
-    /// Waiting partitions and committing ones without an owner, ordered by earliest start time and
-    /// then by table rank.
-    pub waiting: RedBlackTreeSetSync<(Millis, u32, PartitionNo)>,
-    pub prepared: BTreeSet<PartitionNo>,
-    /// The (head, member) pairs of all groups that are not committed.
-    pub group_members: RedBlackTreeSetSync<(PartitionNo, PartitionNo)>,
-    pub tasks: OpenTasks,
-    /// Number of row differences stored across all ranges.
-    pub stored_differences: usize,
-    pub by_worker: BTreeMap<WorkerId, BTreeSet<PartitionNo>>,
-    pub in_flight: u32,
-    pub committed: u32,
-}
-
-impl JobIndex {
-    /// Returns the scheduling rank of a table. Work without a table ranks first.
-    fn rank_of(&self, table: Option<TableNo>) -> u32 {
-        let rank = table.and_then(|table| self.table_ranks.get(table.0 as usize));
-        rank.copied().unwrap_or_default()
-    }
-
-    /// Adds a task to the index or removes it, according to its current stage.
-    pub(crate) fn update_task(&mut self, no: TaskNo, task: &Task, add: bool) {
-        let rank = self.rank_of(task.kind.first_member().table());
-        self.tasks.update(no, task, rank, add);
-    }
-
-    /// Adds a partition to the index or removes it, according to its current stage.
-    pub(crate) fn update_partition(&mut self, no: PartitionNo, partition: &Partition, add: bool) {
-        let stage = &partition.stage;
-        match stage {
-            PartitionStage::Waiting | PartitionStage::Committing { worker: None, .. } => {
-                let table = self.layout.get(no.0 as usize).map(|(table, _, _)| *table);
-                let key = (partition.not_before, self.rank_of(table), no);
-                set_shared_membership(&mut self.waiting, key, add);
-            }
-            PartitionStage::Grouped { head, .. } => {
-                set_shared_membership(&mut self.group_members, (*head, no), add)
-            }
-            PartitionStage::Prepared { .. } => set_membership(&mut self.prepared, no, add),
-            PartitionStage::Committed { .. } => {
-                self.committed = if add {
-                    self.committed + 1
-                } else {
-                    self.committed - 1
-                };
-            }
-            PartitionStage::Leased { .. } | PartitionStage::Committing { .. } => {}
-        }
-        if let Some(worker) = stage.worker() {
-            self.in_flight = if add {
-                self.in_flight + 1
-            } else {
-                self.in_flight - 1
-            };
-            let set = self.by_worker.entry(worker).or_default();
-            set_membership(set, no, add);
-            if set.is_empty() {
-                self.by_worker.remove(&worker);
-            }
-        }
-    }
 }
 
 /// What this cluster has observed about a job's cutover. It does not survive a restore.
@@ -403,16 +311,11 @@ impl Job {
             membership: None,
             declared_throttle: None,
             revision: 0,
-            phase: Phase::Checking,
+            stage: Stage::Checking,
             intent: Intent::Run,
-            ending: None,
-            failure: None,
-            failed_in: None,
-            failed_on: None,
-            unfinished: None,
+            run: Run::Active,
             submitted_at: at,
             phase_since: at,
-            ended_at: None,
             catalog: None,
             plan: None,
             mark: None,
@@ -456,13 +359,38 @@ impl Job {
             throttled: None,
             notified: BTreeMap::new(),
             outage: None,
-            redone: 0,
-            cuts: Vec::new(),
             restored: None,
             cutover_evidence: CutoverEvidence::default(),
-            partitions: SharedVec::default(),
-            tasks: SharedVec::default(),
-            index: JobIndex::default(),
+            units: Units::default(),
+            stored_differences: 0,
+        }
+    }
+
+    pub fn phase(&self) -> Phase {
+        self.run.phase(self.stage)
+    }
+
+    /// Returns the current phase, or for a failed job the phase in which it would resume.
+    pub(crate) fn effective_phase(&self) -> Phase {
+        match self.phase() {
+            Phase::Failed => self.stage.into(),
+            phase => phase,
+        }
+    }
+
+    /// Returns the outcome for which the job is cleaning up.
+    pub fn ending(&self) -> Option<Ending> {
+        self.run.ending()
+    }
+
+    pub fn failure(&self) -> Option<&Failure> {
+        self.run.cause().map(|cause| &cause.failure)
+    }
+
+    pub fn ended_at(&self) -> Option<Millis> {
+        match self.run {
+            Run::Ended { at, .. } => Some(at),
+            _ => None,
         }
     }
 
@@ -472,106 +400,11 @@ impl Job {
         reloads.or(self.spec.reverse.as_ref().map(|reverse| reverse.of))
     }
 
-    pub fn partition(&self, no: PartitionNo) -> Option<&Partition> {
-        self.partitions.get(no.0 as usize)
-    }
-
-    pub fn partitions(&self) -> &SharedVec<Partition> {
-        &self.partitions
-    }
-
-    pub fn task(&self, no: TaskNo) -> Option<&Task> {
-        self.tasks.get(no.0 as usize)
-    }
-
-    pub fn tasks(&self) -> impl Iterator<Item = (TaskNo, &Task)> {
-        (0u32..).map(TaskNo).zip(self.tasks.iter())
-    }
-
-    pub fn committed(&self) -> u32 {
-        self.index.committed
-    }
-
-    pub fn in_flight(&self) -> u32 {
-        self.index.in_flight
-    }
-
     /// Returns whether the job is copying and has partitions that no worker holds.
     pub(crate) fn has_waiting_partitions(&self) -> bool {
-        self.phase == Phase::Copying && self.ending.is_none() && !self.index.waiting.is_empty()
-    }
-
-    /// Returns the table that a partition belongs to.
-    pub fn table_of(&self, no: PartitionNo) -> Option<TableNo> {
-        self.index
-            .layout
-            .get(no.0 as usize)
-            .map(|(table, _, _)| *table)
-    }
-
-    /// Returns the partitions leased to `worker`, with their epochs.
-    pub fn partitions_of_worker(
-        &self,
-        worker: WorkerId,
-    ) -> impl Iterator<Item = (PartitionNo, Epoch)> + '_ {
-        let held = self.index.by_worker.get(&worker).into_iter().flatten();
-        held.map(|no| (*no, self.partitions[no.0 as usize].epoch))
-    }
-
-    /// Returns the tasks leased to `worker`, with their epochs.
-    pub(crate) fn tasks_of_worker(
-        &self,
-        worker: WorkerId,
-    ) -> impl Iterator<Item = (TaskNo, Epoch)> + '_ {
-        let held = self.index.tasks.by_worker.get(&worker);
-        let held = held.into_iter().flatten();
-        held.map(|no| (*no, self.tasks[no.0 as usize].epoch))
-    }
-
-    /// The kinds of the tasks that occupy slots of `worker`.
-    pub(crate) fn tasks_in_slots(&self, worker: WorkerId) -> impl Iterator<Item = &TaskKind> {
-        let kinds = self
-            .tasks_of_worker(worker)
-            .map(|(no, _)| &self.tasks[no.0 as usize].kind);
-        kinds.filter(|kind| kind.takes_slot())
-    }
-
-    /// Returns the unassigned tasks, those of the largest tables first.
-    pub fn waiting_tasks(&self) -> impl Iterator<Item = (TaskNo, &Task)> {
-        { self.index.tasks.waiting.iter() }.map(|(_, no)| (*no, &self.tasks[no.0 as usize]))
-    }
-
-    /// Returns the rank and number of the first eligible waiting task that follows `after`, and the
-    /// task. An ineligible task hides the later ones with the same demand, which are not visited.
-    pub(crate) fn next_waiting_task(
-        &self,
-        after: Option<(u32, TaskNo)>,
-        is_eligible: impl Fn(TaskNo, &Task) -> bool,
-    ) -> Option<(u32, TaskNo, &Task)> {
-        let heads = self.index.tasks.queue_heads(after);
-        let eligible = heads.filter(|(_, no)| is_eligible(*no, &self.tasks[no.0 as usize]));
-        let (rank, no) = eligible.min()?;
-        Some((rank, no, &self.tasks[no.0 as usize]))
-    }
-
-    /// Returns the tasks that are leased to a worker.
-    pub fn leased_tasks(&self) -> impl Iterator<Item = (TaskNo, &Task)> {
-        { self.index.tasks.by_worker.values().flatten() }
-            .map(|no| (*no, &self.tasks[no.0 as usize]))
-    }
-
-    /// Sets a partition's stage and updates the indexes.
-    pub(crate) fn set_partition_stage(
-        &mut self,
-        no: PartitionNo,
-        stage: PartitionStage,
-        not_before: Millis,
-    ) {
-        let partition = &mut self.partitions[no.0 as usize];
-        self.index.update_partition(no, partition, false);
-        partition.stage = stage;
-        partition.not_before = not_before;
-        self.index.update_partition(no, partition, true);
+        self.phase() == Phase::Copying
+            && self.ending().is_none()
+            && !self.units.index().waiting.is_empty()
     }
 
     fn rank_tables(&self) -> Vec<u32> {
@@ -594,19 +427,9 @@ impl Job {
 
     /// Rebuilds the in-memory indexes.
     pub(crate) fn reindex(&mut self) {
-        let mut index = JobIndex {
-            layout: self.partition_layout(),
-            table_ranks: self.rank_tables().into(),
-            ..JobIndex::default()
-        };
-        for (no, partition) in (0u32..).map(PartitionNo).zip(self.partitions.iter()) {
-            index.update_partition(no, partition, true);
-        }
-        for (no, task) in self.tasks() {
-            index.update_task(no, task, true);
-        }
-        index.stored_differences = self.count_stored_differences();
-        self.index = index;
+        let ranks = self.rank_tables().into();
+        self.units.reindex(self.partition_layout(), ranks);
+        self.stored_differences = self.count_stored_differences();
     }
 
     pub(super) fn count_stored_differences(&self) -> usize {
@@ -623,7 +446,7 @@ impl Job {
     pub(crate) fn ledger_rows(&self) -> u32 {
         match &self.resync {
             Some(sync) if !sync.keeps_ledger => 0,
-            _ => self.partitions.len() as u32,
+            _ => self.units.partitions().len() as u32,
         }
     }
 
@@ -632,13 +455,13 @@ impl Job {
     pub fn expected_servers(&self) -> Option<JobServers> {
         self.servers
             .clone()
-            .filter(|_| self.phase != Phase::CutOver)
+            .filter(|_| self.phase() != Phase::CutOver)
     }
 
     /// Makes the workers discard the servers that they pinned before the cutover. The commit point
     /// does not, because fetching the plan again would prolong the write stop.
     pub(crate) fn expire_server_pins(&mut self) {
-        self.revision += u32::from(self.phase == Phase::CutOver);
+        self.revision += u32::from(self.phase() == Phase::CutOver);
     }
 
     /// Accepts a new target server when the job continues after `failure`. The ledger and
@@ -652,24 +475,5 @@ impl Job {
             servers.target = None;
             self.revision += 1;
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use common::spec::job::Endpoint;
-
-    #[test]
-    fn the_largest_of_a_thousand_tables_comes_first() {
-        let (source, target) = (Endpoint::new("sqlite:a"), Endpoint::new("sqlite:b"));
-        let spec = JobSpec::new("shop", source, target);
-        let mut job = Job::new(JobUid("0".repeat(32)), spec, Millis(0));
-        job.index.table_ranks = (0..1_000).rev().collect();
-        for table in (0..1_000).map(TableNo) {
-            job.add_task(TaskKind::Index { table });
-        }
-        let first = job.waiting_tasks().next();
-        assert_eq!(first.map(|(no, _)| no), Some(TaskNo(999)));
     }
 }

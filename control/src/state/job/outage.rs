@@ -34,7 +34,7 @@ impl Job {
     pub(crate) fn waits_out(&self, lease: Lease, class: ErrorClass, failure: &Failure) -> bool {
         let has_own_limit = match lease.unit {
             WorkUnit::Partition(_) => false,
-            WorkUnit::Task(no) => self.task(no).is_none_or(|task| {
+            WorkUnit::Task(no) => self.units.task(no).is_none_or(|task| {
                 matches!(
                     task.kind,
                     TaskKind::Cutover(_) | TaskKind::Drain(_) | TaskKind::Join(_)
@@ -47,7 +47,7 @@ impl Job {
             && (failure.code == Code::Unreachable || awaits_replica)
             && self.spec.max_outage_ms > 0
             && self.plan.is_some()
-            && self.ending.is_none()
+            && self.ending().is_none()
             && self.restored.is_none()
             && !self.is_cutting_over()
             && !has_own_limit
@@ -56,7 +56,8 @@ impl Job {
 
     /// Returns the outage for which the job's work is held back at `now`.
     pub(crate) fn current_outage(&self, now: Millis) -> Option<&Outage> {
-        let is_waiting = self.ending.is_none() && !self.phase.is_ended() && !self.is_cutting_over();
+        let is_waiting =
+            self.ending().is_none() && !self.phase().is_ended() && !self.is_cutting_over();
         let outage = self.outage.as_deref().filter(|_| is_waiting);
         outage.filter(|outage| now.since(outage.retry_at) < SEPARATION_MS)
     }
@@ -71,9 +72,8 @@ impl State {
         let now = self.now;
         let unit = self.return_unit(lease)?;
         let job = self.job_mut(lease.job)?;
-        if let WorkUnit::Task(no) = lease.unit {
-            job.tasks[no.0 as usize].last_failure = Some(failure.clone());
-        }
+        job.units
+            .record_last_failure(lease.unit, Some(failure.clone()));
         let (since, mut retry_at, mut retries) = match job.current_outage(now) {
             Some(outage) => (outage.since, outage.retry_at, outage.retries),
             None => (now, now, 0),

@@ -1,16 +1,13 @@
-//! The phases of a job, in order.
+//! The stages of a job in order, and the phases that its status shows.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// The current phase of a job, as recorded in the replicated state.
-#[derive(
-    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
-)]
-pub enum Phase {
+/// The work that a job does, or did when it stopped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Stage {
     /// Preflight checks and catalog inspection. Ends with the result of the inspect task.
-    #[default]
     Checking,
     /// The leader builds the plan. Ends with `AdoptPlan` or `RefusePlan`.
     Planning,
@@ -30,6 +27,23 @@ pub enum Phase {
     Repairing,
     /// A cutover has occurred, and `Job::authority` is the active side. A separate job replicates
     /// to the other side. Ends with `Complete`.
+    CutOver,
+}
+
+/// What users see of a job: its [`Stage`] until it has ended, and then how it has ended.
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
+pub enum Phase {
+    #[default]
+    Checking,
+    Planning,
+    Creating,
+    Copying,
+    Indexing,
+    Following,
+    Verifying,
+    Repairing,
     CutOver,
     Completed,
     /// Stopped by an error. `SetIntent(Run)` resumes the job where it stopped.
@@ -80,10 +94,36 @@ impl std::str::FromStr for Phase {
     }
 }
 
-/// The final outcome of a job whose cleanup is still running.
+/// The way in which a job ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Ending {
     Completed,
     Failed,
     Cancelled,
+}
+
+impl From<Stage> for Phase {
+    fn from(stage: Stage) -> Phase {
+        match stage {
+            Stage::Checking => Phase::Checking,
+            Stage::Planning => Phase::Planning,
+            Stage::Creating => Phase::Creating,
+            Stage::Copying => Phase::Copying,
+            Stage::Indexing => Phase::Indexing,
+            Stage::Following => Phase::Following,
+            Stage::Verifying => Phase::Verifying,
+            Stage::Repairing => Phase::Repairing,
+            Stage::CutOver => Phase::CutOver,
+        }
+    }
+}
+
+impl From<Ending> for Phase {
+    fn from(ending: Ending) -> Phase {
+        match ending {
+            Ending::Completed => Phase::Completed,
+            Ending::Failed => Phase::Failed,
+            Ending::Cancelled => Phase::Cancelled,
+        }
+    }
 }

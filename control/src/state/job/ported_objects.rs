@@ -65,7 +65,8 @@ impl Job {
                 .any(|object| states.contains(&object.state))
         {
             let states = states.to_vec();
-            self.add_task(TaskKind::CompareViews { states, limit_ms });
+            self.units
+                .add_task(TaskKind::CompareViews { states, limit_ms });
         }
     }
 

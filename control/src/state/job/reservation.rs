@@ -16,7 +16,7 @@ impl State {
     /// because the source still retains the log.
     pub(crate) fn holds_reservation(&self, id: JobId) -> bool {
         let job = self.job(id).filter(|job| job.needs_reservation());
-        job.is_some_and(|job| match job.phase {
+        job.is_some_and(|job| match job.phase() {
             Phase::Checking => job.is_admitted(),
             Phase::Failed => job.plan.is_some(),
             phase => !phase.is_ended(),
@@ -32,13 +32,13 @@ impl State {
 impl Job {
     /// Returns whether the job must be admitted before it can run anything.
     pub(crate) fn awaits_admission(&self) -> bool {
-        self.phase == Phase::Checking && self.needs_reservation() && !self.is_admitted()
+        self.phase() == Phase::Checking && self.needs_reservation() && !self.is_admitted()
     }
 
     /// Returns whether the job has waiting work and is not paused.
     pub(crate) fn has_assignable_work(&self) -> bool {
-        (self.intent == Intent::Run || self.ending.is_some())
-            && (self.has_waiting_partitions() || self.waiting_tasks().next().is_some())
+        (self.intent == Intent::Run || self.ending().is_some())
+            && (self.has_waiting_partitions() || self.units.waiting_tasks().next().is_some())
     }
 
     /// Returns whether the job waits before it tries an unreachable database again.
@@ -49,10 +49,12 @@ impl Job {
 
     /// Returns the job's continuous CDC task and the worker that runs it.
     pub(crate) fn running_stream(&self) -> Option<(TaskNo, &Task, WorkerId)> {
-        self.leased_tasks().find_map(|(no, task)| match task.stage {
-            TaskStage::Leased { worker } if task.kind.is_endless() => Some((no, task, worker)),
-            _ => None,
-        })
+        self.units
+            .leased_tasks()
+            .find_map(|(no, task)| match task.stage {
+                TaskStage::Leased { worker } if task.kind.is_endless() => Some((no, task, worker)),
+                _ => None,
+            })
     }
 
     /// Returns the running CDC job that this job verifies.
@@ -72,6 +74,7 @@ impl Job {
     fn is_admitted(&self) -> bool {
         self.membership.is_some_and(|it| it.is_admitted)
             || self
+                .units
                 .live_tasks()
                 .any(|task| matches!(task.kind, TaskKind::Inspect { .. }) && task.epoch > Epoch(0))
     }

@@ -132,7 +132,7 @@ impl Job {
         verdict?;
         self.rewrite.is_approved = true;
         self.revision += 1;
-        if self.phase == Phase::Repairing && !self.is_resyncing() {
+        if self.phase() == Phase::Repairing && !self.is_resyncing() {
             self.add_range_tasks();
         }
         Ok(true)

@@ -6,9 +6,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::state::{Job, TaskStage};
+use crate::state::Job;
 use common::base::error_code::{Code, Failure};
-use common::base::id::{TableNo, TaskNo};
+use common::base::id::TableNo;
 use common::base::limits::{BATCH_TABLES_MAX, BATCH_TABLES_MIN, SMALL_TABLE_BYTES};
 use common::protocol::task::{TaskKind, TaskResult};
 
@@ -20,9 +20,12 @@ impl Job {
     /// Runs `add_tasks` and merges the small tables' tasks that it adds. This renumbers the new
     /// tasks, so `add_tasks` must not store their numbers.
     pub(crate) fn batched<T>(&mut self, add_tasks: impl FnOnce(&mut Job) -> T) -> T {
-        let first = self.tasks.len();
+        let first = self.units.task_list().len();
         let result = add_tasks(self);
-        let added = self.tasks.range(first..self.tasks.len());
+        let added = self
+            .units
+            .task_list()
+            .range(first..self.units.task_list().len());
         let small = added.filter(|task| self.can_batch(&task.kind)).count();
         if small >= BATCH_TABLES_MIN {
             self.merge_tasks_from(first);
@@ -31,17 +34,12 @@ impl Job {
     }
 
     fn merge_tasks_from(&mut self, first: usize) {
-        for no in first..self.tasks.len() {
-            self.set_task_stage(TaskNo(no as u32), TaskStage::Dropped);
-        }
         let mut by_name: BTreeMap<&str, Vec<TaskKind>> = BTreeMap::new();
-        let added = Vec::from_iter(self.tasks.range(first..self.tasks.len()).cloned());
-        self.tasks.truncate(first);
-        for task in added {
-            if self.can_batch(&task.kind) {
-                by_name.entry(task.kind.name()).or_default().push(task.kind);
+        for kind in self.units.take_new_tasks(first) {
+            if self.can_batch(&kind) {
+                by_name.entry(kind.name()).or_default().push(kind);
             } else {
-                self.add_task(task.kind);
+                self.units.add_task(kind);
             }
         }
         for members in by_name.values() {
@@ -54,7 +52,7 @@ impl Job {
         let batches = (members.len() / BATCH_TABLES_MIN).clamp(1, BATCHES_PER_STEP);
         let size = members.len().div_ceil(batches).clamp(1, BATCH_TABLES_MAX);
         for batch in members.chunks(size) {
-            self.add_task(match batch {
+            self.units.add_task(match batch {
                 [single] => single.clone(),
                 _ => TaskKind::Batch(batch.to_vec()),
             });

@@ -2,40 +2,21 @@
 //! a phase's tasks are done.
 
 use super::early_work::EarlyWork;
-use super::task_state::OpenTasks;
-use crate::state::{Job, Phase, Task, TaskStage};
-use common::base::id::{Millis, PartitionNo, TableNo, TaskNo};
+use crate::state::{Job, Phase};
+use common::base::id::{PartitionNo, TableNo, TaskNo};
 use common::base::limits::VERIFY_PARTS_MAX;
 use common::cdc::Checkpoint;
-use common::protocol::lease::Epoch;
 use common::protocol::task::{PartitionRun, TargetRangeScan, TaskKind};
 use common::row::digest::Digest;
 use common::schema::{KeySample, ObjectStage};
 use common::spec::job::{TargetMode, VerifyMode};
 
 impl Job {
-    pub(crate) fn add_task(&mut self, kind: TaskKind) {
-        let stage = TaskStage::Waiting {
-            not_before: Millis(0),
-        };
-        let no = TaskNo(self.tasks.len() as u32);
-        let task = Task {
-            kind,
-            epoch: Epoch(0),
-            attempts: 0,
-            stage,
-            assigned_at: Millis(0),
-            last_failure: None,
-        };
-        self.index.update_task(no, &task, true);
-        self.tasks.push(task);
-    }
-
     /// Adds a task for each table except suspended ones, whose target rows are not consistent.
     pub(crate) fn add_for_tables(&mut self, kind: impl Fn(TableNo) -> TaskKind) {
         for table in (0..self.totals.len() as u32).map(TableNo) {
             if !self.skips_table(table) {
-                self.add_task(kind(table));
+                self.units.add_task(kind(table));
             }
         }
     }
@@ -80,21 +61,21 @@ impl Job {
             // The plan may not know the keys of a table that the job did not create.
             let can_split = count > 1 && !at_source && !archived && self.spec.makes_tables();
             let scan = can_split.then(|| Box::new(TargetRangeScan::Wanted(count)));
-            return self.add_task(verify(expected, None, scan));
+            return self.units.add_task(verify(expected, None, scan));
         }
         for part in parts {
             let these = part.first.0 as usize..part.end.0 as usize;
-            let digests = self.partitions.range(these);
+            let digests = self.units.partitions().range(these);
             let expected =
                 digests.fold(Digest::default(), |sum, partition| sum + partition.digest());
-            self.add_task(verify(expected, Some(part), None));
+            self.units.add_task(verify(expected, Some(part), None));
         }
     }
 
     /// Page ranges need no index lookups, but a rewrite between two of them would look like a
     /// difference. Only an early read-back prefers them, because the final one follows a difference.
     fn reads_back_by_pages(&self, table: TableNo) -> bool {
-        self.phase == Phase::Copying
+        self.phase() == Phase::Copying
             && self.plan.iter().any(|plan| {
                 plan.strategy.reads_back_by_pages && !plan.table(table).target.is_hypertable()
             })
@@ -109,7 +90,7 @@ impl Job {
         let expected = totals.digest;
         for at in 0..=found.bounds.len() {
             let (key, range) = (found.key.clone(), found.bounds.range(at));
-            self.add_task(TaskKind::Verify {
+            self.units.add_task(TaskKind::Verify {
                 table,
                 at_source: false,
                 expected,
@@ -147,7 +128,7 @@ impl Job {
     /// Divides a table's partitions into consecutive runs according to its size. Returns none if
     /// one task is enough.
     fn partition_runs(&self, table: TableNo) -> Vec<PartitionRun> {
-        let (first, end) = self.planned_of(table);
+        let (first, end) = self.units.planned_of(table);
         let partitions = end - first;
         let parts = self.verification_task_count(table).min(partitions);
         let edge = |part: u32| {
@@ -162,7 +143,10 @@ impl Job {
             return Vec::new();
         }
         let mut all: Vec<PartitionRun> = (0..parts).map(part).collect();
-        all.extend(self.split_off_partitions(table, partitions.div_ceil(parts)));
+        all.extend(
+            self.units
+                .split_off_partitions(table, partitions.div_ceil(parts)),
+        );
         all
     }
 
@@ -218,6 +202,7 @@ impl Job {
     /// or they were already added.
     pub(super) fn add_foreign_keys(&mut self) -> bool {
         if self
+            .units
             .live_tasks()
             .any(|task| matches!(task.kind.first_member(), TaskKind::ForeignKeys { .. }))
         {
@@ -234,7 +219,7 @@ impl Job {
         let (postponed, mut any) = (plan.tables_with_postponed_keys(), false);
         for (table, target) in (0u32..).map(TableNo).zip(&plan.tables) {
             if !target.target.foreign_keys.is_empty() && !postponed.contains(&table) {
-                self.add_task(TaskKind::ForeignKeys { table });
+                self.units.add_task(TaskKind::ForeignKeys { table });
                 any = true;
             }
         }
@@ -256,15 +241,15 @@ impl Job {
         let large_objects = plan.copies_large_objects(&self.spec) && !plan.snapshot;
         let is_added =
             |kind: &TaskKind| kind.makes_objects() && (large_objects || *kind == TaskKind::Objects);
-        if self.live_tasks().any(|task| is_added(&task.kind)) {
+        if self.units.live_tasks().any(|task| is_added(&task.kind)) {
             return false;
         }
         if !none {
-            self.add_task(TaskKind::Objects);
+            self.units.add_task(TaskKind::Objects);
         }
         if large_objects {
             let last = !self.is_cutting_over();
-            self.add_task(TaskKind::LargeObjects { last });
+            self.units.add_task(TaskKind::LargeObjects { last });
         }
         !none || large_objects
     }
@@ -275,41 +260,24 @@ impl Job {
             .any(|plan| plan.copies_large_objects(&self.spec))
     }
 
-    pub(crate) fn live_tasks(&self) -> impl Iterator<Item = &Task> {
-        self.tasks
-            .iter()
-            .filter(|task| task.stage != TaskStage::Dropped)
-    }
-
     pub(super) fn has_write_detection_task(&self) -> bool {
-        self.live_tasks()
+        self.units
+            .live_tasks()
             .any(|task| matches!(task.kind, TaskKind::Settle { .. }))
     }
 
     /// Drops all tasks except finished range tasks, whose results stay valid.
     pub(crate) fn drop_tasks(&mut self) {
-        for task in self.tasks.iter_mut() {
-            if task.stage != TaskStage::Done || task.kind.first_member().range().is_none() {
-                task.stage = TaskStage::Dropped;
-            }
-        }
-        self.index.tasks = OpenTasks::default();
+        self.units
+            .drop_tasks_except(|kind| kind.first_member().range().is_some());
         self.early = EarlyWork::default();
-    }
-
-    /// Sets a task's stage and updates the index.
-    pub(crate) fn set_task_stage(&mut self, no: TaskNo, stage: TaskStage) {
-        let task = &mut self.tasks[no.0 as usize];
-        self.index.update_task(no, task, false);
-        task.stage = stage;
-        self.index.update_task(no, task, true);
     }
 
     /// Returns whether all tasks are done and, in the Copying phase, all partitions are committed.
     pub(crate) fn step_is_done(&self) -> bool {
-        let copying = self.phase == Phase::Copying && self.ending.is_none();
-        let committed = self.index.committed as usize == self.partitions.len();
-        let is_background = |no: TaskNo| self.tasks[no.0 as usize].kind.is_background();
-        (!copying || committed) && self.index.tasks.iter().all(is_background)
+        let copying = self.phase() == Phase::Copying && self.ending().is_none();
+        let committed = self.units.index().committed as usize == self.units.partitions().len();
+        let is_background = |no: TaskNo| self.units[no].kind.is_background();
+        (!copying || committed) && self.units.index().tasks.iter().all(is_background)
     }
 }

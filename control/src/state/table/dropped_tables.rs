@@ -14,7 +14,7 @@ impl Job {
     /// Returns the tables to drop from the target on completion. Returns none if the target is the
     /// active side.
     pub fn to_drop(&self) -> BTreeSet<TableNo> {
-        let is_over = matches!(self.phase, Phase::Completed | Phase::Cancelled);
+        let is_over = matches!(self.phase(), Phase::Completed | Phase::Cancelled);
         if self.spec.dropped == DroppedTablePolicy::Keep || !self.authority.is_source() || is_over {
             return BTreeSet::new();
         }
@@ -55,7 +55,7 @@ impl Job {
         };
         let tried = |no: &TableNo| {
             let task = TaskKind::Drop { table: *no };
-            self.live_tasks().any(|other| other.kind == task)
+            self.units.live_tasks().any(|other| other.kind == task)
         };
         let left: Vec<TableNo> = { self.to_drop().into_iter() }
             .filter(|no| !tried(no))
@@ -69,7 +69,7 @@ impl Job {
         let free = left.iter().find(|no| !is_referred_to(**no));
         let next = free.or(left.first()).copied();
         next.is_some_and(|table| {
-            self.add_task(TaskKind::Drop { table });
+            self.units.add_task(TaskKind::Drop { table });
             true
         })
     }

@@ -23,7 +23,7 @@ impl Job {
     }
 
     fn has_task_after_last_change(&self, is_wanted: fn(&TaskKind) -> bool) -> bool {
-        let tasks = self.tasks.iter().rev();
+        let tasks = self.units.task_list().iter().rev();
         tasks
             .take_while(|task| task.stage == TaskStage::Dropped || !task.kind.moves_target())
             .any(|task| is_wanted(task.kind.first_member()))
@@ -63,7 +63,7 @@ impl Job {
             return false;
         }
         for table in tables {
-            self.add_task(TaskKind::ForeignKeys { table });
+            self.units.add_task(TaskKind::ForeignKeys { table });
         }
         true
     }

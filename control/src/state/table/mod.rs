@@ -102,7 +102,7 @@ impl State {
             .map(|it| job.tables_reloaded_by(it))
             .unwrap_or_default();
         // Until they are inspected, added tables are known only by their patterns.
-        if let Some(reload) = reload.filter(|it| reloaded.is_empty() && it.ending.is_none()) {
+        if let Some(reload) = reload.filter(|it| reloaded.is_empty() && it.ending().is_none()) {
             reloaded.extend(reload.spec.include.iter().cloned());
         }
         let mut new = &job.apart.newcomers | &reloaded;

@@ -25,20 +25,20 @@ impl State {
         let job = self.job_mut(id)?;
         // A resync cannot skip a table, so the row would end all replication.
         if let Some(unfit) = job.describe_unfit_tables().next()
-            && job.phase == Phase::Following
+            && job.phase() == Phase::Following
         {
             return Err(Rejected::WrongState(unfit));
         }
         // This command also overrides the safeguards of a sync of single tables.
         let is_stopped = job.sync_mode() == Some(SyncMode::KeptPosition)
-            && job.phase == Phase::Failed
-            && job.failure.as_ref().is_some_and(is_safeguard);
+            && job.phase() == Phase::Failed
+            && job.failure().is_some_and(is_safeguard);
         if !is_stopped {
             job.check_resync_allowed()?;
         }
         let continues = is_stopped || job.sync_mode() == Some(SyncMode::NewPosition);
-        let has_failed = job.phase == Phase::Failed;
-        if !continues || job.failure.as_ref().is_some_and(is_lost_position) {
+        let has_failed = job.phase() == Phase::Failed;
+        if !continues || job.failure().is_some_and(is_lost_position) {
             self.begin_resync(id, None);
         } else if !has_failed {
             return Ok(Applied::Done);
@@ -47,7 +47,7 @@ impl State {
             self.existing_job(id).intent = Intent::Run;
             self.resume(id);
         } else {
-            self.restart_phase(id, self.jobs[&id].phase);
+            self.restart_stage(id, self.jobs[&id].stage);
         }
         Ok(Applied::Done)
     }
@@ -101,12 +101,12 @@ impl State {
         let applies = job.spec.auto_resync && is_lost_position(failure) && !is_hopeless;
         let applies = applies && !job.changed_hosts.may_explain(failure);
         // A wrong `--from` is for the user to judge.
-        if !applies || job.phase == Phase::Creating || job.check_resync_allowed().is_err() {
+        if !applies || job.phase() == Phase::Creating || job.check_resync_allowed().is_err() {
             return false;
         }
         job.accept_new_target(failure);
         self.begin_resync(id, Some(failure.clone()));
-        self.restart_phase(id, self.jobs[&id].phase);
+        self.restart_stage(id, self.jobs[&id].stage);
         true
     }
 
@@ -179,7 +179,7 @@ impl Job {
             "the job does not use CDC"
         } else if self.spec.reload.is_some() {
             "this is an internal reload job"
-        } else if self.phase == Phase::CutOver || !self.authority.is_source() {
+        } else if self.phase() == Phase::CutOver || !self.authority.is_source() {
             "the job was cut over and has no reverse replication"
         } else {
             return None;
@@ -189,13 +189,13 @@ impl Job {
     fn check_resync_allowed(&self) -> Result<(), Rejected> {
         let phase = self.effective_phase();
         let has_rows = match phase {
-            Phase::Creating => self.spec.has_rows() && self.phase == Phase::Failed,
+            Phase::Creating => self.spec.has_rows() && self.phase() == Phase::Failed,
             phase => (Phase::Copying..=Phase::Verifying).contains(&phase),
         };
         let what = match self.resync_obstacle() {
             Some(obstacle) if self.plan.is_some() => obstacle.to_owned(),
             _ if !has_rows => format!("the job is {phase}, so there is nothing to resync"),
-            _ if self.ending.is_some() || self.unfinished.is_some() => {
+            _ if self.ending().is_some() || self.run.unfinished().is_some() => {
                 return Err(Rejected::WrongState("the job is ending".to_owned()));
             }
             _ => return Ok(()),

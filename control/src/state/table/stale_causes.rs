@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::TableState;
 use super::record::SyncEvent;
 use super::transition::{ReloadEvent, TableEvent};
-use crate::state::{Intent, Job, Phase, State, Task};
+use crate::state::{Intent, Job, Phase, Stage, State, Task};
 use common::base::error_code::{Code, Failure};
 use common::base::id::{JobId, TableNo};
 use common::base::limits::FINAL_SCHEMA_CHECKS_MAX;
@@ -27,18 +27,15 @@ impl State {
             return false;
         };
         let job = self.existing_job(id);
-        let has_failed = job.phase == Phase::Failed && job.failed_in >= Some(Phase::Copying);
-        let is_ending = job.ending.is_some() || job.unfinished.is_some();
+        let has_failed = job.phase() == Phase::Failed && job.stage >= Stage::Copying;
+        let is_ending = job.ending().is_some() || job.run.unfinished().is_some();
         if is_ending
             || job.intent == Intent::Cancel
-            || !(has_failed || job.phase == Phase::Following)
+            || !(has_failed || job.phase() == Phase::Following)
         {
             return false;
         }
-        let (code, why) = (
-            job.failure.as_ref().map(|it| it.code),
-            "a reload was requested",
-        );
+        let (code, why) = (job.failure().map(|it| it.code), "a reload was requested");
         let Some(rest) = job.sync_instead_of_reload(patterns, code, why) else {
             return false;
         };
@@ -67,8 +64,8 @@ impl State {
                 job.mark_stale(table, StaleCause::UniqueConflict, &failure.what)
             });
         if is_stale {
-            job.partitions[no.0 as usize].attempts = 0;
-            job.unassign_partition(no, now);
+            job.units.forget_failures(no);
+            job.units.unassign_partition(no, now);
         }
         is_stale
     }
@@ -202,9 +199,10 @@ impl Job {
     pub(crate) fn recovers_by_sync(&self, failure: &Failure) -> bool {
         let is_check = |task: &&Task| matches!(task.kind, TaskKind::Catalogue { .. });
         failure.code == Code::Differences
-            && self.phase == Phase::Verifying
+            && self.phase() == Phase::Verifying
             && self.needs_sync()
-            && (1..FINAL_SCHEMA_CHECKS_MAX).contains(&self.tasks.iter().filter(is_check).count())
+            && (1..FINAL_SCHEMA_CHECKS_MAX)
+                .contains(&self.units.task_list().iter().filter(is_check).count())
     }
 
     /// Adds to the untraced tables, and decides again which cascades the job reproduces.

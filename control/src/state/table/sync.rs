@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use super::record::SyncEvent;
 use crate::state::cdc::recovery_state::{Resync, ResyncStatus, ResyncStep};
-use crate::state::{EventKind, Job, Phase, State};
+use crate::state::{EventKind, Job, Phase, Stage, State};
 use common::base::id::{JobId, TableNo, TaskNo};
 use common::cdc::{Checkpoint, Position, StaleCause, StartPosition};
 use common::protocol::recovery_task::SyncStep;
@@ -30,10 +30,10 @@ impl State {
         if job.is_resyncing() || mode == SyncMode::NoReplay {
             return false;
         }
-        let (rows, phase) = (job.resync_mut().rows, job.phase);
+        let (rows, stage) = (job.resync_mut().rows, job.stage);
         self.log(Some(id), EventKind::ResyncFinished(rows));
-        if phase == Phase::Indexing {
-            self.enter_phase(id, phase);
+        if stage == Stage::Indexing {
+            self.enter_stage(id, stage);
         }
         true
     }
@@ -113,7 +113,7 @@ impl Job {
 
     /// Returns the job's newest step task and its step.
     pub fn sync_step(&self) -> Option<(TaskNo, SyncStep)> {
-        let mut tasks = self.tasks.iter().enumerate().rev();
+        let mut tasks = self.units.task_list().iter().enumerate().rev();
         tasks.find_map(|(no, task)| Some((TaskNo(no as u32), task.kind.sync_step()?)))
     }
 
@@ -225,7 +225,7 @@ impl Job {
     pub(crate) fn add_sync_step(&mut self) -> bool {
         let Some(sync) = self
             .running_sync()
-            .filter(|_| self.phase != Phase::Creating)
+            .filter(|_| self.phase() != Phase::Creating)
         else {
             return false;
         };
@@ -258,7 +258,7 @@ impl Job {
 
     /// Adds the replay, and after it the `Finish` step. Returns false once both are done.
     fn add_replay_step(&mut self) -> bool {
-        let last = self.live_tasks().last().map(|task| &task.kind);
+        let last = self.units.live_tasks().last().map(|task| &task.kind);
         let has_replayed = last.is_some_and(|kind| kind.is_follow(CdcStopPoint::EndOfCopy));
         if last.and_then(TaskKind::sync_step) == Some(SyncStep::Finish) {
             return false;
@@ -267,7 +267,7 @@ impl Job {
             return self.add_follow(CdcStopPoint::EndOfCopy);
         }
         // The Indexing phase builds the indexes of copied tables.
-        let builds_indexes = self.phase >= Phase::Following || self.spec.adopt;
+        let builds_indexes = self.phase() >= Phase::Following || self.spec.adopt;
         if builds_indexes {
             self.add_step_task(SyncStep::Finish);
         }
@@ -292,7 +292,7 @@ impl Job {
     }
 
     pub(super) fn add_resync_task(&mut self, task: ResyncTask) {
-        self.add_task(TaskKind::Resync(Box::new(task)));
+        self.units.add_task(TaskKind::Resync(Box::new(task)));
     }
 
     fn add_step_task(&mut self, step: SyncStep) {

@@ -42,7 +42,11 @@ impl Job {
     /// Returns the lanes of the parts that were assigned to a worker but never finished, in order.
     pub(super) fn abandoned_lanes(&self) -> Vec<u32> {
         let is_pending = |lane: &u32| self.resync.iter().any(|it| it.pending.contains_key(lane));
-        let assigned = self.tasks.iter().filter(|task| task.epoch > Epoch(0));
+        let assigned = self
+            .units
+            .task_list()
+            .iter()
+            .filter(|task| task.epoch > Epoch(0));
         let parts = assigned
             .flat_map(|task| task.kind.members())
             .filter_map(TaskKind::resync_part);
@@ -53,7 +57,7 @@ impl Job {
     }
 
     pub(super) fn has_unique_indexes(&self) -> bool {
-        self.phase != Phase::Copying || !self.spec.makes_tables()
+        self.phase() != Phase::Copying || !self.spec.makes_tables()
     }
 
     /// Returns the ranges to which the sync restricts the tables whose cause is `Requested`.

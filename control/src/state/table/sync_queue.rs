@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::record::SyncEvent;
-use crate::state::{Applied, EventKind, Intent, Job, Phase, Rejected, ResyncStep, State};
+use crate::state::{Applied, EventKind, Intent, Job, Phase, Rejected, ResyncStep, Stage, State};
 use common::base::error_code::{Code, Failure};
 use common::base::id::{JobId, TableNo};
 use common::cdc::StaleCause;
@@ -30,7 +30,7 @@ impl State {
         let tables = job
             .check_sync_request(&request)
             .map_err(Rejected::Refused)?;
-        let has_failed = job.phase == Phase::Failed;
+        let has_failed = job.phase() == Phase::Failed;
         let served = job.running_sync().and_then(|it| it.request.as_ref());
         match job.sync_queue.request.as_ref().or(served) {
             // A retry of a request whose response was lost.
@@ -50,8 +50,8 @@ impl State {
         if has_failed {
             job.intent = Intent::Run;
             self.resume(id);
-        } else if job.phase == Phase::Verifying {
-            self.restart_phase(id, Phase::Following);
+        } else if job.phase() == Phase::Verifying {
+            self.restart_stage(id, Stage::Following);
         }
         Ok(Applied::Done)
     }
@@ -75,9 +75,9 @@ impl State {
         outcome.rows = repaired
             .map(|(no, rows)| (plan.table(no).source.full_name(), rows))
             .collect();
-        if !outcome.is_finished && job.phase.is_ended() {
-            let ended = Failure::new(Code::WrongState, format!("the job is {}", job.phase));
-            outcome.failure = job.failure.clone().or(Some(ended));
+        if !outcome.is_finished && job.phase().is_ended() {
+            let ended = Failure::new(Code::WrongState, format!("the job is {}", job.phase()));
+            outcome.failure = job.failure().cloned().or(Some(ended));
         }
         Some(outcome)
     }
@@ -85,8 +85,8 @@ impl State {
     /// Returns the tables of the sync that the job could start now, if it needs one.
     fn due_sync(&self, id: JobId) -> Option<BTreeMap<TableNo, StaleCause>> {
         let job = &self.jobs[&id];
-        let is_ready = job.phase == Phase::Following
-            && job.ending.is_none()
+        let is_ready = job.phase() == Phase::Following
+            && job.ending().is_none()
             && job.restored.is_none()
             && !job.waits
             && !job.is_resyncing()
@@ -100,7 +100,7 @@ impl State {
     pub(crate) fn interrupt_cdc_for_syncs(&mut self) {
         self.end_retry_delays();
         let due = self.active_jobs().filter(|(id, job)| {
-            let mut open = job.leased_tasks().chain(job.waiting_tasks());
+            let mut open = job.units.leased_tasks().chain(job.units.waiting_tasks());
             self.due_sync(*id).is_some() && open.any(|(_, task)| task.kind.is_endless())
         });
         let due: Vec<JobId> = due.map(|(id, _)| id).collect();
@@ -135,7 +135,7 @@ impl State {
             it
         });
         self.log(Some(id), EventKind::ResyncStarted { failure });
-        self.restart_phase(id, Phase::Following);
+        self.restart_stage(id, Stage::Following);
         true
     }
 
@@ -162,7 +162,7 @@ impl State {
         );
         let is_repairing = sync.step == ResyncStep::Repairing
             && job.spec.purpose.is_migration()
-            && job.ending.is_none();
+            && job.ending().is_none();
         if !is_refusal || !is_repairing || !is_replayable || requested.is_empty() {
             return false;
         }
@@ -172,7 +172,7 @@ impl State {
         job.sync_queue.outcome.get_or_insert_default().failure = Some(failure.clone());
         job.restart_rewrite();
         job.revision += 1;
-        self.restart_phase(id, Phase::Following);
+        self.restart_stage(id, Stage::Following);
         true
     }
 }
@@ -220,10 +220,10 @@ impl Job {
         if !is_replicating || !self.authority.is_source() {
             return refuse(format!(
                 "the job is {} and replicates no changes",
-                self.phase
+                self.phase()
             ));
         }
-        if self.ending.is_some() || self.unfinished.is_some() {
+        if self.ending().is_some() || self.run.unfinished().is_some() {
             return refuse("the job is ending".to_owned());
         }
         let planned = self.plan.iter().flat_map(|plan| &plan.tables);
@@ -265,7 +265,7 @@ impl Job {
         request: SyncRequest,
         tables: BTreeSet<TableNo>,
     ) -> Result<(), Failure> {
-        let has_failed = self.phase == Phase::Failed;
+        let has_failed = self.phase() == Phase::Failed;
         let step = self.running_sync().map(|sync| sync.step);
         if has_failed
             && (self.effective_phase() < Phase::Following || step == Some(ResyncStep::Replaying))

@@ -41,6 +41,7 @@ impl State {
             .filter(move |(_, job)| job.due_retries(now).next().is_some());
         due.filter_map(|(id, job)| {
             let (no, task) = job
+                .units
                 .leased_tasks()
                 .find(|(_, task)| task.kind.is_endless())?;
             Some(Lease {
@@ -118,7 +119,7 @@ impl Job {
         if !self.mark_stale(table, StaleCause::UnfitValue.added_to(cause), &failure.what) {
             return false;
         }
-        let prepared = self.sync_step().and_then(|(no, _)| self.task(no));
+        let prepared = self.sync_step().and_then(|(no, _)| self.units.task(no));
         let spent_ms = prepared.map_or(0, |task| now.since(task.assigned_at));
         let delay_ms = (RETRY_DELAY_MIN_MS
             << self.tables.get(table).failed_syncs.unwrap_or(0).min(16))

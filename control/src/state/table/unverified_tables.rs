@@ -72,7 +72,7 @@ impl Job {
             return false;
         };
         let source = &plan.table(table).source;
-        self.phase == Phase::Completed
+        self.phase() == Phase::Completed
             && options.following.as_ref() == Some(&stream.uid)
             && options.sample_permille.is_none()
             && options.columns.is_empty()

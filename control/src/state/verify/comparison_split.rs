@@ -26,7 +26,7 @@ impl Job {
                 let ranges = self.record_split(*table, split);
                 self.totals[table.0 as usize].unread = ranges.len() as u32;
                 for range in ranges {
-                    self.add_task(TaskKind::Compare {
+                    self.units.add_task(TaskKind::Compare {
                         table: *table,
                         at: at.clone(),
                         part: None,
@@ -46,7 +46,7 @@ impl Job {
                 let ranges = self.sampled_ranges(ranges);
                 self.verdicts[whole.table.0 as usize].ranges = ranges.len() as u32;
                 for range in ranges {
-                    self.add_task(TaskKind::Examine {
+                    self.units.add_task(TaskKind::Examine {
                         range,
                         spec: None,
                         pace: None,
@@ -68,7 +68,7 @@ impl Job {
     pub(super) fn range_count(&self) -> u32 {
         match self.comparison_splits.last_key_value() {
             Some((first, (_, split))) => first + split.bounds.len() as u32 + 1,
-            None => self.index.layout.len() as u32,
+            None => self.units.index().layout.len() as u32,
         }
     }
 

@@ -23,22 +23,23 @@ impl Job {
             return self.add_verification_tasks();
         }
         let counters = self.mark.clone();
-        self.add_task(TaskKind::Catalogue { mark: counters });
+        self.units.add_task(TaskKind::Catalogue { mark: counters });
     }
 
     /// Adds the row verification tasks after the schema check. Returns false if they were already
     /// added or there are no tables.
     pub(crate) fn add_row_verification(&mut self) -> bool {
         let last = self
+            .units
             .live_tasks()
             .last()
             .filter(|_| self.spec.purpose.is_migration());
         if !last.is_some_and(|task| matches!(task.kind, TaskKind::Catalogue { .. })) {
             return self.repeat_on_replay_worker();
         }
-        let before = self.tasks.len();
+        let before = self.units.task_list().len();
         self.add_verification_tasks();
-        self.tasks.len() > before
+        self.units.task_list().len() > before
     }
 
     /// Returns whether a source snapshot from the end of the replay can still serve the job.
@@ -46,9 +47,9 @@ impl Job {
         (self.complete || self.plan.iter().any(|plan| plan.follow != FollowMode::Live))
             && self.plan.iter().any(|plan| plan.strategy.checks_columns)
             && self.intent == Intent::Run
-            && self.ending.is_none()
-            && !self.phase.is_ended()
-            && self.phase != Phase::CutOver
+            && self.ending().is_none()
+            && !self.phase().is_ended()
+            && self.phase() != Phase::CutOver
             && self.is_verifiable()
     }
 
@@ -105,7 +106,7 @@ impl Job {
                     .with_generated_values(&self.spec)
                     .is_some()
         };
-        if self.phase == Phase::Verifying
+        if self.phase() == Phase::Verifying
             && self.totals[table.0 as usize].verified
             && (self.plan.iter().any(has_generated)
                 || (self.spec.verifies_placement() && !self.unmoved.contains(&table)))
@@ -140,7 +141,7 @@ impl Job {
         totals.unread = parts.len() as u32;
         totals.verified = false;
         for part in parts {
-            self.add_task(TaskKind::Compare {
+            self.units.add_task(TaskKind::Compare {
                 table,
                 at: at.clone(),
                 part,
@@ -204,7 +205,7 @@ impl Job {
     /// Updates the plan's size estimates, from which the final comparison derives its parts and
     /// timeouts.
     fn record_table_growth(&mut self, grown_tables: &[(TableNo, u64, u64)]) {
-        if grown_tables.is_empty() || self.phase != Phase::Verifying {
+        if grown_tables.is_empty() || self.phase() != Phase::Verifying {
             return;
         }
         let Some(plan) = &mut self.plan else { return };
@@ -237,12 +238,12 @@ impl Job {
         if let Some(plan) = self
             .plan
             .as_ref()
-            .filter(|_| self.phase != Phase::Verifying)
+            .filter(|_| self.phase() != Phase::Verifying)
         {
             let postponed = plan.source_names(plan.tables_with_postponed_keys());
             missing.retain(|key| key.kind != "foreign_key" || !postponed.contains(&key.object));
         }
-        if self.phase == Phase::Verifying && !missing.is_empty() {
+        if self.phase() == Phase::Verifying && !missing.is_empty() {
             return Err(missing_key_constraints::missing_keys_failure(
                 &missing,
                 &self.spec,

@@ -25,7 +25,7 @@ impl Job {
     /// Checks the tables that have been read back. With CDC, a write during the count can explain a
     /// mismatch, so the table is compared instead. Returns whether that added tasks.
     pub(crate) fn check_null_counts(&mut self) -> Result<bool, Failure> {
-        let before = self.tasks.len();
+        let before = self.units.task_list().len();
         let Some(plan) = self.plan.clone() else {
             return Ok(false);
         };
@@ -55,6 +55,6 @@ impl Job {
                 return Err(Failure::new(Code::RowCountMismatch, what));
             }
         }
-        Ok(self.tasks.len() > before)
+        Ok(self.units.task_list().len() > before)
     }
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::state::{Intent, Job, Phase, State};
+use crate::state::{Intent, Job, Phase, Stage, State};
 use common::base::error_code::{Code, Failure};
 use common::base::id::{JobId, JobUid, TableNo};
 use common::cdc::FollowMode;
@@ -45,7 +45,7 @@ impl State {
         let owner = |(id, main): (JobId, &Job)| {
             let job = self.stream_of(id).map_or(main, |(_, stream)| stream);
             let is_over = matches!(
-                job.phase,
+                job.phase(),
                 Phase::CutOver | Phase::Completed | Phase::Cancelled
             );
             let replicates =
@@ -56,9 +56,9 @@ impl State {
             let mut owner = RepairOwner {
                 job: main.spec.name.clone(),
                 uid: job.uid.clone(),
-                phase: job.phase,
+                phase: job.phase(),
                 is_paused: job.intent == Intent::Pause,
-                is_streaming: job.phase == Phase::Following
+                is_streaming: job.phase() == Phase::Following
                     && job.intent == Intent::Run
                     && job.spec.follow == FollowMode::Live
                     && !job.complete,
@@ -97,7 +97,7 @@ impl RepairOwner {
         self.can_sync = true;
         // Such a job has applied all changes, and its remedy is a repair. It would stop at a later
         // change that the repair has written too, unless the table has no key.
-        let mut has_drained = job.phase == Phase::Failed && job.failed_in == Some(Phase::Verifying);
+        let mut has_drained = job.phase() == Phase::Failed && job.stage == Stage::Verifying;
         let verify = format!(
             "write the plan while the job is running: sterna verify -j {} --plan repair.json",
             self.job

@@ -23,6 +23,7 @@ impl Job {
     /// or they were already added.
     pub(crate) fn add_row_counts(&mut self) -> bool {
         let added = self
+            .units
             .live_tasks()
             .any(|task| matches!(task.kind.first_member(), TaskKind::CountRows(_)));
         if added {
@@ -40,13 +41,13 @@ impl Job {
         counts.retain(|count| !sliced.contains(&count.table));
         let any = !counts.is_empty();
         for count in counts {
-            self.add_task(TaskKind::CountRows(Box::new(count)));
+            self.units.add_task(TaskKind::CountRows(Box::new(count)));
         }
         any
     }
 
     fn counts_after_cdc(&self) -> Vec<CountRows> {
-        let in_parts = self.live_tasks().filter_map(|task| match task.kind {
+        let in_parts = self.units.live_tasks().filter_map(|task| match task.kind {
             TaskKind::Compare {
                 table,
                 part: Some(_),

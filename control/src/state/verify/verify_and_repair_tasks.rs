@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::state::{Job, Phase, State, Task, TaskStage};
+use crate::state::{Job, Stage, State, Task, TaskStage};
 use common::assessment::scan_result::ViolatingRows;
 use common::assessment::scan_result::merge_problems;
 use common::base::id::{JobId, PartitionNo, TableNo};
@@ -25,7 +25,7 @@ impl State {
             .jobs
             .get_mut(&id)
             .expect("the caller checked that the job exists");
-        job.partitions.truncate(0);
+        job.units.reset_partitions(0);
         job.comparison_splits.clear();
         job.catalog = None;
         job.reindex();
@@ -36,12 +36,12 @@ impl State {
                 job.verdicts[table.0 as usize].ranges += 1;
             }
         }
-        let phase = match (&job.spec.purpose, job.only_reads()) {
-            (JobPurpose::Repair(_), false) => Phase::Creating,
-            (JobPurpose::Repair(_), true) => Phase::Repairing,
-            _ => Phase::Verifying,
+        let stage = match (&job.spec.purpose, job.only_reads()) {
+            (JobPurpose::Repair(_), false) => Stage::Creating,
+            (JobPurpose::Repair(_), true) => Stage::Repairing,
+            _ => Stage::Verifying,
         };
-        self.enter_phase(id, phase);
+        self.enter_stage(id, stage);
         self.advance(id);
     }
 }
@@ -95,10 +95,11 @@ impl Job {
         let is_due = is_wanted
             && plan.target.archive.is_none()
             && !self
+                .units
                 .live_tasks()
                 .any(|task| matches!(task.kind, TaskKind::Catalogue { .. }));
         if is_due {
-            self.add_task(TaskKind::Catalogue { mark: None });
+            self.units.add_task(TaskKind::Catalogue { mark: None });
         }
         is_due
     }
@@ -108,7 +109,7 @@ impl Job {
         match &self.spec.purpose {
             JobPurpose::Migrate => Vec::new(),
             JobPurpose::Verify(_) | JobPurpose::Assess => {
-                let planned = self.index.layout.len() as u32;
+                let planned = self.units.index().layout.len() as u32;
                 [0..planned, planned..self.range_count()]
                     .map(|ranges| self.sampled_ranges(ranges))
                     .concat()
@@ -139,6 +140,7 @@ impl Job {
     pub(crate) fn table_of_range(&self, range: u32) -> Option<TableNo> {
         let JobPurpose::Repair(options) = &self.spec.purpose else {
             return self
+                .units
                 .table_of(PartitionNo(range))
                 .or_else(|| Some(self.range_spec(range)?.table));
         };
@@ -200,8 +202,8 @@ impl Job {
         }
         let has_keys =
             |task: &Task| task.kind == TaskKind::Objects && task.stage == TaskStage::Done;
-        if self.spec.repairs_schema && !self.tasks.iter().any(has_keys) {
-            self.add_task(TaskKind::Objects);
+        if self.spec.repairs_schema && !self.units.task_list().iter().any(has_keys) {
+            self.units.add_task(TaskKind::Objects);
             return true;
         }
         self.batched(Job::add_unfinished_ranges);
@@ -215,7 +217,7 @@ impl Job {
     }
 
     fn add_unfinished_ranges(&mut self) {
-        let done: BTreeSet<u32> = { self.tasks.iter() }
+        let done: BTreeSet<u32> = { self.units.task_list().iter() }
             .filter(|task| task.stage == TaskStage::Done)
             .flat_map(|task| task.kind.members())
             .filter_map(TaskKind::range)
@@ -225,7 +227,7 @@ impl Job {
             if done.contains(&range) && !self.rewrite.awaits_rewrite(range) {
                 continue;
             }
-            self.add_task(if repairs {
+            self.units.add_task(if repairs {
                 TaskKind::Repair { range, spec: None }
             } else {
                 TaskKind::Examine {
@@ -259,8 +261,8 @@ impl Job {
             return;
         }
         let mut listed = found.listed;
-        listed.truncate(DIFFERENCES_PER_JOB.saturating_sub(self.index.stored_differences));
-        self.index.stored_differences += listed.len();
+        listed.truncate(DIFFERENCES_PER_JOB.saturating_sub(self.stored_differences));
+        self.stored_differences += listed.len();
         let differing = DifferingRange {
             table,
             range,
@@ -268,7 +270,7 @@ impl Job {
             listed,
         };
         if let Some(before) = self.differing.get(&range) {
-            self.index.stored_differences -= before.listed.len();
+            self.stored_differences -= before.listed.len();
         }
         self.differing.insert(range, differing);
     }

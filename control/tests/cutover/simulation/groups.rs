@@ -41,7 +41,7 @@ impl CutoverWorld {
         world
             .submit_group(&MEMBERS, kind, stop)
             .expect("a new group");
-        world.until_all(|job| job.phase == Phase::Following);
+        world.until_all(|job| job.phase() == Phase::Following);
         world
     }
 
@@ -302,7 +302,7 @@ fn a_switch_continues_without_one_lost_new_database() {
         assert!(world.switch_group().is_err());
         world.on_member(member, |it| it.target.unreachable = false);
         world.until_all(|job| {
-            let mut tasks = job.waiting_tasks().chain(job.leased_tasks());
+            let mut tasks = job.units.waiting_tasks().chain(job.units.leased_tasks());
             !tasks.any(|(_, task)| matches!(task.kind, TaskKind::Cutover(_)))
         });
         assert_eq!(
@@ -328,13 +328,13 @@ fn one_refusal_leaves_all_members_unchanged() {
         tables: vec!["*".to_owned()],
     };
     assert!(world.apply_command(reload.clone()).is_err());
-    world.until_all(|job| job.phase == Phase::Following);
+    world.until_all(|job| job.phase() == Phase::Following);
     assert_eq!(world.apply_command(reload), Ok(Applied::Done));
 }
 
 /// Returns the lease of the task that a worker runs for job `id`.
 fn task_lease(world: &CutoverWorld, id: JobId) -> Option<Lease> {
-    let (no, task) = world.model.state.job(id)?.leased_tasks().next()?;
+    let (no, task) = world.model.state.job(id)?.units.leased_tasks().next()?;
     Some(Lease {
         job: id,
         unit: WorkUnit::Task(no),
@@ -346,7 +346,9 @@ fn task_lease(world: &CutoverWorld, id: JobId) -> Option<Lease> {
 fn reload_new_table(world: &mut CutoverWorld, stream: JobId) {
     world.run_until("CDC", |world| {
         let job = world.model.state.job(stream).expect("a job");
-        job.leased_tasks().any(|(_, task)| task.kind.is_endless())
+        job.units
+            .leased_tasks()
+            .any(|(_, task)| task.kind.is_endless())
     });
     let lease = task_lease(world, stream).expect("a CDC task");
     let job = world.model.state.job(stream).expect("a job");
@@ -373,7 +375,7 @@ fn a_member_with_fixed_tables_does_not_prevent_the_reload_of_a_new_table() {
     for names in [&MEMBERS[..2], &MEMBERS] {
         let submitted = world.submit_group(names, &server(), &stop);
         submitted.expect("a new database");
-        world.until_all(|job| job.phase == Phase::Following);
+        world.until_all(|job| job.phase() == Phase::Following);
         world.model.adjust_plan = |plan| plan.target.folds_names = true;
     }
     world.switch_group().expect("all members replicate");
@@ -451,7 +453,7 @@ fn an_evicted_group_keeps_its_name() {
         lift: false,
     };
     world.model.apply(complete).expect("all members replicate");
-    world.until_all(|job| job.phase == Phase::Completed);
+    world.until_all(|job| job.phase() == Phase::Completed);
     for no in (LAST.0 + 1..).take(ENDED_JOBS_MAX) {
         let (source, target) = (Endpoint::new("sqlite:x"), Endpoint::new("sqlite:y"));
         let spec = Box::new(JobSpec::new(format!("other{no}").as_str(), source, target));
@@ -495,7 +497,7 @@ fn members_change_only_before_the_cutover() {
             .expect("a running job");
         assert!(world.switch_group().is_err());
     }
-    world.until_all(|job| job.ending.is_none());
+    world.until_all(|job| job.ending().is_none());
     assert_eq!(world.group_phase(), Some(Phase::Following));
     assert!(world.model.apply(delete("shop.d")).is_err() && world.switch_group().is_err());
     assert!(
@@ -509,7 +511,7 @@ fn members_change_only_before_the_cutover() {
         );
         assert_eq!(world.members(), [1, 2, 4, 5].map(JobId));
     }
-    world.until_all(|job| job.phase == Phase::Following);
+    world.until_all(|job| job.phase() == Phase::Following);
     world.switch_group().expect("all members replicate");
     world.until_all_at(CutoverStep::Done);
     let late = submit(&mut world, &["a", "b", "c", "d", "e"]);

@@ -183,7 +183,7 @@ impl CutoverWorld {
     }
 
     pub fn phase(&self) -> Phase {
-        self.model.state.job(JOB).expect("the job exists").phase
+        self.model.state.job(JOB).expect("the job exists").phase()
     }
 
     pub fn is_cutting_over(&self) -> bool {

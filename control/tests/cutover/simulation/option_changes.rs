@@ -126,7 +126,7 @@ impl CutoverWorld {
             self.configure_hold_hooks();
         }
         let job = self.model.state.job(JOB)?;
-        job.tasks().find_map(|(_, task)| match &task.kind {
+        job.units.tasks().find_map(|(_, task)| match &task.kind {
             TaskKind::Cutover(step) if step.act == CutoverOperation::Close => Some(step.held),
             _ => None,
         })

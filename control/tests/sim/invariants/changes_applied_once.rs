@@ -31,7 +31,7 @@ pub fn check(world: &Simulation) -> Option<String> {
 /// final checkpoint.
 pub fn check_final(world: &Simulation) -> Option<String> {
     let (_, job) = world.cluster.state.jobs().next()?;
-    if job.phase != Phase::Completed || !job.is_followed() {
+    if job.phase() != Phase::Completed || !job.is_followed() {
         return None;
     }
     let (Some(start), Some(followed)) = (&job.secured, &job.followed) else {

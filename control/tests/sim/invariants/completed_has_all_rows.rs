@@ -7,7 +7,7 @@ use crate::event_loop::Simulation;
 
 pub fn check(world: &Simulation) -> Option<String> {
     let (_, job) = world.cluster.state.jobs().next()?;
-    if job.phase != Phase::Completed {
+    if job.phase() != Phase::Completed {
         return None;
     }
     rows_copied_once::wrong_rows(world)

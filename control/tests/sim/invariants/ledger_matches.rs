@@ -11,7 +11,7 @@ pub fn check(world: &Simulation) -> Vec<String> {
     let Some((_, job)) = world.cluster.state.jobs().next() else {
         return broken;
     };
-    for (no, partition) in (0u32..).map(PartitionNo).zip(job.partitions()) {
+    for (no, partition) in (0u32..).map(PartitionNo).zip(job.units.partitions()) {
         let stored = world.target.data.get(&no).and_then(|loads| loads.first());
         if let PartitionStage::Committed { txn, .. } = &partition.stage
             && stored.map(|load| load.0) != Some(*txn)

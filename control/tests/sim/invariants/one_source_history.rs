@@ -31,7 +31,7 @@ pub fn check(world: &Simulation) -> Vec<String> {
     if let Some(followed) = job
         .followed
         .as_ref()
-        .filter(|_| job.phase == Phase::Completed)
+        .filter(|_| job.phase() == Phase::Completed)
     {
         let expected = servers.rows(server, 0, followed.position.order.1);
         let mut keys = expected.keys().chain(rows.keys());

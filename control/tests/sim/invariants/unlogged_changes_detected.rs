@@ -10,7 +10,7 @@ use crate::event_loop::Simulation;
 
 pub fn check(world: &Simulation) -> Option<String> {
     let (id, job) = world.cluster.state.jobs().next()?;
-    if job.phase != Phase::Completed || !job.is_followed() || !job.totals.get(0)?.verified {
+    if job.phase() != Phase::Completed || !job.is_followed() || !job.totals.get(0)?.verified {
         return None;
     }
     let is_check = |kind: &TaskKind| match kind {
@@ -19,6 +19,7 @@ pub fn check(world: &Simulation) -> Option<String> {
         _ => false,
     };
     let (no, task) = job
+        .units
         .tasks()
         .filter(|(_, task)| is_check(&task.kind))
         .last()?;

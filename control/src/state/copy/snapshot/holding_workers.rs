@@ -23,7 +23,7 @@ impl State {
             return;
         };
         for (worker, no) in job.snapshot.members.clone() {
-            let task = &job.tasks[no.0 as usize];
+            let task = &job.units[no];
             let is_leased = matches!(task.stage, TaskStage::Leased { .. });
             if !is_leased && matches!(task.kind.snapshot(), Some(SnapshotTask::Import(_))) {
                 job.snapshot.declined.insert(worker);
@@ -52,7 +52,7 @@ impl State {
                 continue;
             }
             let request = job.open_request(spare.min(record.hello.slots));
-            let no = TaskNo(job.tasks.len() as u32);
+            let no = TaskNo(job.units.task_list().len() as u32);
             job.add_snapshot_task(SnapshotTask::Import(request));
             job.lease_to_member(no, *worker, self.now);
             spare = job.spare_sessions();
@@ -69,7 +69,7 @@ impl State {
     ) -> Result<Applied, Rejected> {
         let now = self.now;
         let job = self.job_mut(id)?;
-        let task = &job.tasks[no.0 as usize];
+        let task = &job.units[no];
         let done = EventKind::TaskDone {
             task: no,
             kind: task.kind.name().to_owned(),
@@ -93,9 +93,9 @@ impl State {
             snapshot.taken_at = now;
             snapshot.step = SnapshotStep::Importing;
         }
-        let task = &mut job.tasks[no.0 as usize];
-        task.kind = TaskKind::Snapshot(Box::new(SnapshotTask::Hold(opened)));
-        task.last_failure = None;
+        let hold = TaskKind::Snapshot(Box::new(SnapshotTask::Hold(opened)));
+        job.units.set_task_kind(no, hold);
+        job.units.record_last_failure(WorkUnit::Task(no), None);
         job.lease_to_member(no, worker, now);
         self.log(Some(id), done);
         Ok(Applied::Done)
@@ -141,11 +141,13 @@ impl Job {
     /// Returns the lease's worker if this failure means that the worker has lost the snapshot.
     pub(crate) fn failed_holder(&self, lease: Lease, failure: &Failure) -> Option<WorkerId> {
         let (worker, is_member) = match lease.unit {
-            WorkUnit::Partition(no) => (self.partition(no)?.stage.worker()?, false),
-            WorkUnit::Task(no) => match self.task(no).map(|task| (&task.stage, &task.kind))? {
-                (TaskStage::Leased { worker }, kind) => (*worker, !kind.takes_slot()),
-                _ => return None,
-            },
+            WorkUnit::Partition(no) => (self.units.partition(no)?.stage.worker()?, false),
+            WorkUnit::Task(no) => {
+                match self.units.task(no).map(|task| (&task.stage, &task.kind))? {
+                    (TaskStage::Leased { worker }, kind) => (*worker, !kind.takes_slot()),
+                    _ => return None,
+                }
+            }
         };
         let is_lost = is_member || failure.code == Code::SnapshotLost;
         (is_lost && self.held_by(worker).is_some()).then_some(worker)
@@ -184,24 +186,27 @@ impl Job {
     /// Revokes all work that holds or reads the snapshot, so that no late result is attributed to
     /// the next snapshot.
     pub(super) fn close_snapshot(&mut self) {
-        for no in self.index.tasks.iter().collect::<Vec<_>>() {
-            let kind = &self.tasks[no.0 as usize].kind;
+        for no in self.units.index().tasks.iter().collect::<Vec<_>>() {
+            let kind = &self.units[no].kind;
             let is_take = matches!(kind.snapshot(), Some(SnapshotTask::Take(_)));
             let is_holder = !kind.takes_slot() && !kind.is_background();
             if is_take || is_holder || kind.reads_snapshot() {
-                self.set_task_stage(no, TaskStage::Dropped);
+                self.units.set_task_stage(no, TaskStage::Dropped);
             }
         }
-        let in_flight: Vec<PartitionNo> =
-            self.index.by_worker.values().flatten().copied().collect();
+        let in_flight: Vec<PartitionNo> = self
+            .units
+            .index()
+            .by_worker
+            .values()
+            .flatten()
+            .copied()
+            .collect();
         for no in in_flight {
             if self.partition_reads_snapshot(no)
-                && matches!(
-                    self.partitions[no.0 as usize].stage,
-                    PartitionStage::Leased { .. }
-                )
+                && matches!(self.units[no].stage, PartitionStage::Leased { .. })
             {
-                self.unassign_partition(no, Millis(0));
+                self.units.unassign_partition(no, Millis(0));
             }
         }
         self.snapshot.members.clear();
@@ -236,7 +241,9 @@ impl Job {
         tables.sort_unstable();
         let (mut bytes, mut ranges) = (0, 0);
         for (size, table) in tables {
-            let layout = (0u32..).map(PartitionNo).zip(self.index.layout.iter());
+            let layout = (0u32..)
+                .map(PartitionNo)
+                .zip(self.units.index().layout.iter());
             let own = layout.filter(|(_, (no, ..))| *no == table);
             let specs = Vec::from_iter(own.filter_map(|(no, _)| self.partition_spec(no)));
             bytes = size.saturating_add(bytes);
@@ -269,7 +276,7 @@ impl Job {
         if self.intent != Intent::Run || (!is_exported && self.snapshot.mark.is_none()) {
             return 0;
         }
-        let sessions = |no: &TaskNo| match self.tasks[no.0 as usize].kind.snapshot() {
+        let sessions = |no: &TaskNo| match self.units[*no].kind.snapshot() {
             Some(SnapshotTask::Import(request)) if !is_exported => request.sessions,
             Some(SnapshotTask::Hold(opened)) if !is_exported => opened.sessions,
             _ => 1,
@@ -286,7 +293,7 @@ impl Job {
     }
 
     fn held_by(&self, worker: WorkerId) -> Option<&OpenedSnapshot> {
-        let task = self.task(*self.snapshot.members.get(&worker)?)?;
+        let task = self.units.task(*self.snapshot.members.get(&worker)?)?;
         match (&task.stage, task.kind.snapshot()?) {
             (TaskStage::Leased { .. }, SnapshotTask::Hold(opened)) => Some(opened),
             _ => None,
@@ -295,27 +302,26 @@ impl Job {
 
     fn snapshot_reads_of(&self, worker: WorkerId) -> u32 {
         let partitions = self
+            .units
             .partitions_of_worker(worker)
-            .map(|(no, _)| &self.partitions[no.0 as usize]);
+            .map(|(no, _)| &self.units[no]);
         let copies =
             partitions.filter(|partition| matches!(partition.stage, PartitionStage::Leased { .. }));
         let tasks = self
+            .units
             .tasks_of_worker(worker)
-            .map(|(no, _)| &self.tasks[no.0 as usize]);
+            .map(|(no, _)| &self.units[no]);
         (copies.count() + tasks.filter(|task| task.kind.reads_snapshot()).count()) as u32
     }
 
     fn lease_to_member(&mut self, no: TaskNo, worker: WorkerId, now: Millis) {
-        let task = &mut self.tasks[no.0 as usize];
-        task.epoch = task.epoch.next();
-        task.assigned_at = now;
-        self.set_task_stage(no, TaskStage::Leased { worker });
+        self.units.lease_task(no, worker, now);
         self.snapshot.members.insert(worker, no);
     }
 
     fn remove_holder(&mut self, worker: WorkerId) {
         if let Some(no) = self.snapshot.members.remove(&worker) {
-            self.set_task_stage(no, TaskStage::Dropped);
+            self.units.set_task_stage(no, TaskStage::Dropped);
         }
     }
 }

@@ -67,14 +67,15 @@ impl Job {
     }
 
     fn partition_reads_snapshot(&self, no: PartitionNo) -> bool {
-        self.table_of(no)
+        self.units
+            .table_of(no)
             .is_some_and(|table| self.is_read_in_snapshot(table))
     }
 
     pub(crate) fn is_copying_snapshot(&self) -> bool {
-        self.phase == Phase::Copying
+        self.phase() == Phase::Copying
             && self.uses_snapshot()
-            && self.ending.is_none()
+            && self.ending().is_none()
             && self.source_proof == CopyConsistency::Open
     }
 
@@ -115,7 +116,7 @@ impl Job {
     }
 
     fn add_snapshot_task(&mut self, task: SnapshotTask) {
-        self.add_task(TaskKind::Snapshot(Box::new(task)));
+        self.units.add_task(TaskKind::Snapshot(Box::new(task)));
     }
 
     fn begin_taking(&mut self) -> SnapshotStep {
@@ -149,16 +150,16 @@ impl Job {
     /// tables, which is slow and does not need the snapshot.
     fn is_snapshot_step_done(&self) -> bool {
         let step = self.snapshot.step;
-        let is_awaited = |no: TaskNo| match &self.tasks[no.0 as usize].kind {
+        let is_awaited = |no: TaskNo| match &self.units[no].kind {
             kind if self.is_early_work(kind) => {
                 step == SnapshotStep::Rechecking
                     && (self.snapshot.needs_recheck || !self.snapshot.rewrites.is_empty())
             }
             kind => !matches!(kind.snapshot(), Some(SnapshotTask::Hold(_))),
         };
-        let copied =
-            step != SnapshotStep::Copying || self.committed() as usize == self.partitions.len();
-        copied && !self.index.tasks.iter().any(is_awaited)
+        let copied = step != SnapshotStep::Copying
+            || self.units.committed() as usize == self.units.partitions().len();
+        copied && !self.units.index().tasks.iter().any(is_awaited)
     }
 
     fn begin_copying(&mut self) -> SnapshotStep {
@@ -169,7 +170,7 @@ impl Job {
             self.add_snapshot_task(SnapshotTask::Count { check_schema });
         }
         if self.copies_large_objects() {
-            self.add_task(TaskKind::LargeObjects { last: true });
+            self.units.add_task(TaskKind::LargeObjects { last: true });
         }
         SnapshotStep::Copying
     }
@@ -191,7 +192,10 @@ impl Job {
 
     fn begin_probing(&mut self, now: Millis) -> Result<SnapshotStep, Failure> {
         let changed = std::mem::take(&mut self.snapshot.changed);
-        self.snapshot.unstable = changed.iter().filter_map(|no| self.table_of(*no)).collect();
+        self.snapshot.unstable = changed
+            .iter()
+            .filter_map(|no| self.units.table_of(*no))
+            .collect();
         self.check_row_counts()?;
         self.close_snapshot();
         // A backup represents the time of its snapshot. Tables that the job did not create may not

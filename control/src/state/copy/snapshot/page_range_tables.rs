@@ -31,8 +31,8 @@ impl Job {
     }
 
     pub(super) fn is_copying_page_tables(&self) -> bool {
-        self.phase == Phase::Copying
-            && self.ending.is_none()
+        self.phase() == Phase::Copying
+            && self.ending().is_none()
             && !self.snapshot.page_tables.is_empty()
     }
 
@@ -49,7 +49,7 @@ impl Job {
     /// snapshot. A rewrite moves rows without logging them.
     pub(crate) fn recopy_if_rewritten(&mut self, no: PartitionNo, failure: &Failure) {
         let is_rewrite = failure.code == Code::SnapshotLost && failure.table.is_some();
-        if let Some(table) = self.table_of(no).filter(|_| is_rewrite)
+        if let Some(table) = self.units.table_of(no).filter(|_| is_rewrite)
             && !self.is_read_in_snapshot(table)
         {
             self.snapshot.page_tables.insert(table);
@@ -70,7 +70,15 @@ impl Job {
             self.snapshot.step = match self.snapshot.step {
                 SnapshotStep::Closed => self.begin_taking(),
                 SnapshotStep::Copying => break,
-                _ if self.index.tasks.iter().any(|no| self.delays_page_reads(no)) => break,
+                _ if self
+                    .units
+                    .index()
+                    .tasks
+                    .iter()
+                    .any(|no| self.delays_page_reads(no)) =>
+                {
+                    break;
+                }
                 SnapshotStep::Importing => self.begin_rechecking(now),
                 SnapshotStep::Rechecking => self.begin_discarding()?,
                 SnapshotStep::Discarding => {
@@ -86,7 +94,7 @@ impl Job {
     }
 
     fn delays_page_reads(&self, no: TaskNo) -> bool {
-        match &self.tasks[no.0 as usize].kind {
+        match &self.units[no].kind {
             TaskKind::Snapshot(task) => !matches!(**task, SnapshotTask::Hold(_)),
             TaskKind::Key { table } => self.has_rewrites(*table),
             kind => matches!(kind, TaskKind::Resolve { .. } | TaskKind::Repair { .. }),
@@ -117,14 +125,18 @@ impl Job {
     /// Moves the due retries of these tables to the front of the queue. Retries normally come last,
     /// which would keep the snapshot open for the whole copy.
     fn prioritize_retries(&mut self, now: Millis) {
-        let retries = self.index.waiting.range((Millis(1), 0, PartitionNo(0))..);
+        let retries = self
+            .units
+            .index()
+            .waiting
+            .range((Millis(1), 0, PartitionNo(0))..);
         let due = retries.take_while(|(not_before, ..)| *not_before <= now);
         let due = due
             .map(|(.., no)| *no)
             .filter(|no| self.partition_reads_snapshot(*no));
         for no in due.collect::<Vec<_>>() {
-            let stage = self.partitions[no.0 as usize].stage.clone();
-            self.set_partition_stage(no, stage, Millis(0));
+            let stage = self.units[no].stage.clone();
+            self.units.set_partition_stage(no, stage, Millis(0));
         }
     }
 }

@@ -19,13 +19,13 @@ impl Job {
     /// Ends the transactions in flight, so that each partition is committed or absent, and rechecks the committed ones.
     pub(super) fn begin_rechecking(&mut self, now: Millis) -> SnapshotStep {
         if self.snapshot.needs_recheck {
-            let units = self.revoke_partitions(now);
+            let units = self.units.revoke_partitions(now);
             if !units.is_empty() {
-                self.add_task(TaskKind::Resolve {
+                self.units.add_task(TaskKind::Resolve {
                     units,
                     drop_bookkeeping: false,
                     completes: false,
-                    partitions: self.partitions.len() as u32,
+                    partitions: self.units.partitions().len() as u32,
                 });
             }
             // An archive replays from one snapshot, so equal rows do not suffice.
@@ -42,13 +42,14 @@ impl Job {
     /// copied again, so a rewrite must not insert their rows. `outcomes` has one entry per unit.
     pub(crate) fn record_lost_commits(&mut self, units: &[ResolveUnit], outcomes: &[bool]) {
         for (unit, is_committed) in units.iter().zip(outcomes) {
-            let partition = &self.partitions[unit.partition.0 as usize];
+            let partition = &self.units[unit.partition];
             if self.snapshot.step == SnapshotStep::Rechecking
                 && partition.epoch == unit.fence
                 && matches!(partition.stage, PartitionStage::Committing { .. })
                 && !is_committed
             {
-                self.set_partition_stage(unit.partition, PartitionStage::Waiting, Millis(0));
+                self.units
+                    .set_partition_stage(unit.partition, PartitionStage::Waiting, Millis(0));
             }
         }
     }
@@ -56,8 +57,8 @@ impl Job {
     /// Returns the table that a recheck or rewrite task reads.
     pub(crate) fn rechecked_table(&self, kind: &TaskKind) -> Option<TableNo> {
         match (kind, kind.snapshot()) {
-            (TaskKind::Repair { range, .. }, _) => self.table_of(PartitionNo(*range)),
-            (_, Some(SnapshotTask::Recheck { partition, .. })) => self.table_of(*partition),
+            (TaskKind::Repair { range, .. }, _) => self.units.table_of(PartitionNo(*range)),
+            (_, Some(SnapshotTask::Recheck { partition, .. })) => self.units.table_of(*partition),
             _ => None,
         }
     }
@@ -79,7 +80,7 @@ impl Job {
     }
 
     pub(super) fn record_recheck(&mut self, no: PartitionNo, found: Digest) {
-        let (Some(copied), Some(table)) = (self.committed_transaction(no), self.table_of(no))
+        let (Some(copied), Some(table)) = (self.committed_transaction(no), self.units.table_of(no))
         else {
             return;
         };
@@ -132,7 +133,10 @@ impl Job {
     /// Returns the copied partitions of the tables that are read in the snapshot.
     fn copied_by_table(&self) -> BTreeMap<TableNo, Vec<(PartitionNo, Epoch)>> {
         let mut tables: BTreeMap<TableNo, Vec<_>> = BTreeMap::new();
-        for (no, (table, ..)) in (0u32..).map(PartitionNo).zip(self.index.layout.iter()) {
+        for (no, (table, ..)) in (0u32..)
+            .map(PartitionNo)
+            .zip(self.units.index().layout.iter())
+        {
             if let Some(copied) = self.committed_transaction(no)
                 && self.is_read_in_snapshot(*table)
             {
@@ -144,13 +148,14 @@ impl Job {
 
     fn reset_partition(&mut self, table: TableNo, no: PartitionNo) {
         self.early.forget_table(table);
-        if let PartitionStage::Committed { loaded, .. } = self.partitions[no.0 as usize].stage {
+        if let PartitionStage::Committed { loaded, .. } = self.units[no].stage {
             let totals = &mut self.totals[table.0 as usize];
             totals.committed -= 1;
             totals.bytes -= loaded.bytes;
             totals.digest = totals.digest - loaded.digest;
         }
-        self.set_partition_stage(no, PartitionStage::Waiting, Millis(0));
+        self.units
+            .set_partition_stage(no, PartitionStage::Waiting, Millis(0));
     }
 }
 

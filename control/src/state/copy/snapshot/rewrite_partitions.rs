@@ -68,7 +68,7 @@ impl Job {
             && self.builds_key_after_rows(table)
         {
             // Without its key, every batch would scan the table.
-            self.add_task(TaskKind::Key { table });
+            self.units.add_task(TaskKind::Key { table });
         }
         self.snapshot
             .rewrites
@@ -93,12 +93,15 @@ impl Job {
     }
 
     fn copied_partitions(&self, table: TableNo) -> impl Iterator<Item = PartitionNo> + '_ {
-        let ((first, end), total) = (self.planned_of(table), self.partitions.len() as u32);
+        let ((first, end), total) = (
+            self.units.planned_of(table),
+            self.units.partitions().len() as u32,
+        );
         (first..end)
-            .chain(total - self.cuts.len() as u32..total)
+            .chain(total - self.units.split_count() as u32..total)
             .map(PartitionNo)
             .filter(move |no| {
-                self.table_of(*no) == Some(table) && self.committed_transaction(*no).is_some()
+                self.units.table_of(*no) == Some(table) && self.committed_transaction(*no).is_some()
             })
     }
 
@@ -116,19 +119,19 @@ impl Job {
         let mut heads = BTreeSet::new();
         for (table, partitions) in &self.snapshot.rewrites {
             if self.is_rewritten_at_once(*table) {
-                heads.insert(self.planned_of(*table).0);
+                heads.insert(self.units.planned_of(*table).0);
             } else {
                 heads.extend(partitions.keys().map(|no| no.0));
             }
         }
         for range in heads {
-            self.add_task(TaskKind::Repair { range, spec: None });
+            self.units.add_task(TaskKind::Repair { range, spec: None });
         }
     }
 
     /// Returns the partitions that a rewrite task reads.
     fn rewritten_partitions(&self, head: PartitionNo) -> Option<Vec<PartitionSpec>> {
-        let (plan, table) = (self.plan.as_ref()?, self.table_of(head)?);
+        let (plan, table) = (self.plan.as_ref()?, self.units.table_of(head)?);
         if !self.is_rewritten_at_once(table) {
             return Some(vec![self.partition_spec(head)?]);
         }
@@ -174,7 +177,7 @@ impl Job {
         for (table, partitions) in std::mem::take(&mut self.snapshot.rewrites) {
             self.early.forget_table(table);
             for (no, digest) in partitions {
-                let mut stage = self.partitions[no.0 as usize].stage.clone();
+                let mut stage = self.units[no].stage.clone();
                 match &mut stage {
                     PartitionStage::Committed { loaded, .. } => {
                         let totals = &mut self.totals[table.0 as usize];
@@ -189,8 +192,8 @@ impl Job {
                     } => decided.loaded.digest = digest,
                     _ => continue,
                 }
-                self.set_partition_stage(no, stage, Millis(0));
-                self.redone += 1;
+                self.units.set_partition_stage(no, stage, Millis(0));
+                self.units.count_rewrite();
             }
         }
     }

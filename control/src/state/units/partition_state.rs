@@ -2,7 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use common::base::id::{Millis, PartitionNo, WorkerId};
+use crate::record::SharedVec;
+use common::base::id::{Millis, PartitionNo, TableNo, WorkerId};
 use common::plan::LoadSummary;
 use common::protocol::lease::Epoch;
 use common::row::digest::Digest;
@@ -125,4 +126,13 @@ impl PartitionStage {
 pub(crate) struct PartitionSplit {
     pub partition: PartitionNo,
     pub kept: u32,
+}
+
+impl PartitionSplit {
+    /// Moves the buckets that the partition gives up to a new partition at the end of `layout`.
+    pub(super) fn apply(&self, layout: &mut SharedVec<(TableNo, u32, Vec<u32>)>) {
+        let (table, class, buckets) = &mut layout[self.partition.0 as usize];
+        let rest = (*table, *class, buckets.split_off(self.kept as usize));
+        layout.push(rest);
+    }
 }

@@ -1,0 +1,60 @@
+//! Gathers the fields of a job that describe its end and its work units. The steps that read those
+//! fields come earlier, and use the names of format 1.
+
+use rmpv::Value;
+
+use common::stored::document::{Document, Edit};
+
+pub(super) fn migrate_job(job: &mut Document) {
+    let mut units = Value::Nil;
+    for (old, new) in [
+        ("partitions", "partitions"),
+        ("tasks", "tasks"),
+        ("cuts", "splits"),
+        ("redone", "redone"),
+    ] {
+        if let Some(value) = job.take_field(old) {
+            units.set_field(new, value);
+        }
+    }
+    job.set_field("units", units);
+    separate_stage_and_run(job);
+}
+
+/// The phase of an ended job was its outcome, and another field had the phase in which it failed.
+fn separate_stage_and_run(job: &mut Document) {
+    let mut take = |name: &str| job.take_field(name).unwrap_or(Value::Nil);
+    let (phase, ending, failed_in) = (take("phase"), take("ending"), take("failed_in"));
+    let (failure, table) = (take("failure"), take("failed_on"));
+    let (unfinished, at) = (take("unfinished"), take("ended_at"));
+    let cause = match failure {
+        Value::Nil => Value::Nil,
+        failure => record([("failure", failure), ("table", table)]),
+    };
+    let stopped = record([("cause", cause.clone()), ("unfinished", unfinished)]);
+    let outcome = |name: &Value| match name.as_str() {
+        Some("Completed") => Some(name.clone()),
+        Some("Failed") => Some(record([("Failed", stopped.clone())])),
+        Some("Cancelled") => Some(record([("Cancelled", record([("cause", cause.clone())]))])),
+        _ => None,
+    };
+    let is_reconciling =
+        ending.as_str() == Some("Failed") && !job["restored"]["unchecked"].is_nil();
+    let (stage, run) = match (outcome(&phase), outcome(&ending)) {
+        (Some(outcome), _) => {
+            let ended = record([("outcome", outcome), ("at", at)]);
+            // The stage of a completed or cancelled job is unknown, and no longer matters.
+            let stage = failed_in.as_str().unwrap_or("Checking");
+            (stage.into(), record([("Ended", ended)]))
+        }
+        _ if is_reconciling => (phase, record([("Reconciling", stopped.clone())])),
+        (None, Some(outcome)) => (phase, record([("Ending", outcome)])),
+        (None, None) => (phase, "Active".into()),
+    };
+    job.set_field("stage", stage);
+    job.set_field("run", run);
+}
+
+fn record<const N: usize>(fields: [(&str, Value); N]) -> Value {
+    Value::Map(fields.map(|(name, value)| (name.into(), value)).into())
+}
