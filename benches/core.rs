@@ -184,7 +184,7 @@ fn prepared_report(n: u32, state: &State) -> WorkerReport {
     let hello = fixture::worker_hello(n, SLOTS);
     let worker = state.worker_of(&hello).expect("registered");
     let job = state.job(JobId(1)).expect("submitted");
-    let held = job.partitions_of_worker(worker);
+    let held = job.units.partitions_of_worker(worker);
     let acks = held.map(|(no, _)| Ack {
         lease: first_lease(no.0),
         outcome: WorkUnitOutcome::Prepared(load_result(no.0)),

@@ -97,15 +97,17 @@ pub fn copying_state(partitions: u32, workers: u32, slots: u32) -> (State, Clust
     while state
         .job(JobId(1))
         .expect("submitted")
+        .units
         .partitions()
         .is_empty()
-        || state.job(JobId(1)).expect("submitted").committed() == 0 && next_is_task(&state, &view)
+        || state.job(JobId(1)).expect("submitted").units.committed() == 0
+            && next_is_task(&state, &view)
     {
         let mut commands = schedule(&state, &view, &Limits::default());
         commands.extend(decide_commits_and_plans(&state, 1));
         for command in commands {
             if let Command::AssignTask { task, .. } = &command {
-                let kind = { state.job(JobId(1)).and_then(|job| job.task(*task)) }
+                let kind = { state.job(JobId(1)).and_then(|job| job.units.task(*task)) }
                     .map(|task| task.kind.clone())
                     .expect("the task is pending");
                 if let Applied::Lease(lease) = apply(&mut state, command) {

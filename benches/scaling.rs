@@ -87,7 +87,7 @@ fn simulate_copy(partitions: u32, workers: u32, rates: &ThroughputLimits) -> (f6
     let (mut state, view) = fixture::copying_state(partitions, workers, SLOTS);
     let (mut streams, mut now): (Vec<CopyStream>, f64) = (Vec::new(), 0.0);
     let mut waited: BTreeMap<&'static str, f64> = BTreeMap::new();
-    while state.job(JobId(1)).expect("submitted").committed() < partitions {
+    while state.job(JobId(1)).expect("submitted").units.committed() < partitions {
         for command in schedule(&state, &view, &Limits::default()) {
             streams.extend(start_stream(&mut state, command));
         }

@@ -319,7 +319,7 @@ async fn keys_that_hold_accents_or_trailing_spaces_need_acceptance() {
     let source = "CREATE TABLE t (id int PRIMARY KEY, login varchar(9) UNIQUE,
             tag varchar(9) COLLATE utf8mb4_bin UNIQUE, mail varchar(9) UNIQUE,
             exact varchar(9) COLLATE utf8mb4_bin UNIQUE, city text) CHARSET utf8mb4;
-        INSERT INTO t VALUES (1, 'René', 'new ', 'rene', 'é', 'Köln')";
+        INSERT INTO t VALUES (1, 'René', 'new ', 'москва', 'é', 'Köln')";
     for to in [Postgres, Sqlite] {
         let job = Migration::new((Mariadb, source), (to, "")).await;
         let refused = job.env.clone(&job.source, &job.target, &[]).run().await;

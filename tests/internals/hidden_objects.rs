@@ -77,9 +77,9 @@ async fn cutover_check(url: &str, role: CutoverRole, name: &str) -> (CheckOutcom
         current: LeaseCheck::always(),
     };
     let checks = side
-        .guardable()
+        .write_blocker()
         .expect("a server")
-        .findings(&request, role)
+        .run_prechecks(&request, role)
         .await;
     let check = checks.iter().find(|check| check.name == name).expect(name);
     (check.grade, check.code)
@@ -233,7 +233,11 @@ async fn hidden_postgres_load_and_lag_are_unknown() {
     let endpoint = Endpoint::new(&source);
     let connector = connector::open(&endpoint, &Secrets::default()).expect("a valid URL");
     for expected in [Some(Code::NotVisible), None] {
-        let mut probe = connector.gauge().await.expect("connected");
+        let mut probe = connector
+            .monitor()
+            .open_load_probe()
+            .await
+            .expect("connected");
         for answer in [
             probe.level("active_sessions").await,
             probe.lag(Some("walreceiver")).await,

@@ -2,6 +2,7 @@
 //! failback. What a schema change loses is refused at the cutover.
 
 use test_support::processes::sterna_command::{Sterna, short_wait};
+use test_support::servers::postgres::PgServer;
 use test_support::test_env::Kind::{Mariadb, Mysql9, Postgres, Sqlite};
 use test_support::test_env::{Database, TestEnv};
 use test_support::wait::until;
@@ -327,4 +328,33 @@ async fn a_restore_to_another_engine_asks_for_the_encoding() {
     );
     restore().args(&["--source-encoding", "utf-8"]).ok().await;
     assert_true(&job.target, &["name = 'é' FROM t"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_check_names_the_privilege_for_enum_types_in_the_default_schema() {
+    let env = TestEnv::new(&[Mariadb]).await.expect("available");
+    let source = env.database(Mariadb, "sized").await;
+    let table = "CREATE TABLE t (id int PRIMARY KEY, size enum('small', 'large'))";
+    source.exec(&[table]).await;
+    let server = PgServer::start(&[]);
+    let role = "CREATE ROLE mover LOGIN; GRANT CREATE ON DATABASE postgres TO mover";
+    server.sql("postgres", role);
+    let target = server.url("postgres").replace("postgres@", "mover@");
+    let map = format!("--map-schema={}=app", source.name);
+    let options = [
+        &source.url,
+        &target,
+        &map,
+        "--accept=changed-results:t.size",
+    ];
+    let sterna = |command| Sterna::new(env.dir.path(), &[command]).args(&options);
+    let refused = sterna("check").run().await;
+    let grant = r#"GRANT CREATE, USAGE ON SCHEMA "public" TO "mover""#;
+    assert!(
+        refused.code != 0 && refused.stdout.contains(grant),
+        "{refused}"
+    );
+    server.sql("postgres", grant);
+    sterna("clone").ok().await;
+    assert_eq!(server.sql("postgres", "SELECT count(*) FROM app.t"), "0");
 }

@@ -72,12 +72,15 @@ pub(crate) async fn server_capacity(
     secrets: &Secrets,
 ) -> Result<ServerCapacity> {
     let database = open(endpoint, secrets)?;
-    match database.server_capacity().await {
+    match database.monitor().server_capacity().await {
         Err(error)
             if error.failure.code == Code::NoSuchDatabase
                 && endpoint.maintenance_database().is_some() =>
         {
-            let mut capacity = open_server(endpoint, secrets)?.server_capacity().await?;
+            let mut capacity = open_server(endpoint, secrets)?
+                .monitor()
+                .server_capacity()
+                .await?;
             capacity
                 .spare
                 .retain(|(scope, _)| !matches!(scope, LimitScope::Database(_)));

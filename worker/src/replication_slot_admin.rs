@@ -14,7 +14,7 @@ use crate::connector;
 /// Lists the replication slots and other CDC resources of all Sterna jobs on the source.
 pub async fn list(source: &Endpoint, secrets: &Secrets) -> Result<Vec<CdcResource>> {
     let source = connector::open(source, secrets)?;
-    source.followable()?.kept().await
+    source.change_log()?.publications().list_slots().await
 }
 
 /// Removes from the publications of `jobs` the tables that reject writes because they are published.
@@ -25,7 +25,11 @@ pub async fn unpublish_blocked_tables(
     jobs: &BTreeSet<JobUid>,
 ) -> Result<Vec<String>> {
     let source = connector::open(source, secrets)?;
-    source.followable()?.unpublish_blocked_tables(jobs).await
+    source
+        .change_log()?
+        .publications()
+        .unpublish_blocked_tables(jobs)
+        .await
 }
 
 /// Drops the named replication slot or CDC resource. Fails if its job is running.
@@ -37,7 +41,7 @@ pub async fn drop(source: &Endpoint, secrets: &Secrets, name: &str) -> Result<()
         error.failure = failure;
         error
     };
-    let retained = source.followable()?.kept().await?;
+    let retained = source.change_log()?.publications().list_slots().await?;
     let Some(found) = retained.iter().find(|retained| retained.name == name) else {
         let what = format!("the source has no Sterna replication slot named {name}");
         return Err(refused(what, "sterna operator slot list URL"));
@@ -52,5 +56,5 @@ pub async fn drop(source: &Endpoint, secrets: &Secrets, name: &str) -> Result<()
             "complete or cancel the job, which also drops its replication slot",
         ));
     }
-    source.followable()?.release(&found.job).await
+    source.change_log()?.release(&found.job).await
 }

@@ -16,7 +16,13 @@ pub(crate) async fn mapped_definitions(
     if !spec.target.is_archive() {
         let schemas = BTreeSet::from_iter(spec.schema_map.iter().map(|(_, to)| to));
         for schema in schemas {
-            tables.extend(target.writable()?.other_definitions(schema).await?);
+            tables.extend(
+                target
+                    .writable()?
+                    .schema()
+                    .other_definitions(schema)
+                    .await?,
+            );
         }
     }
     Ok(tables)
@@ -27,7 +33,7 @@ pub(crate) async fn all_definitions(
     target: &dyn Connector,
     spec: &JobSpec,
 ) -> Result<Vec<TableSchema>> {
-    let mut tables = target.writable()?.definitions().await?;
+    let mut tables = target.writable()?.schema().definitions().await?;
     tables.extend(mapped_definitions(target, spec).await?);
     Ok(tables)
 }

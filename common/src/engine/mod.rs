@@ -32,7 +32,8 @@ pub use self::capabilities::{
     ObjectBehavior, ServerFlavor, SyntaxRules,
 };
 pub use self::dialect::{
-    Dialect, MappingContext, MappingDiagnostics, RenameOutcome, TableInheritance,
+    Collations, DdlRewriting, Dialect, MappingContext, MappingDiagnostics, RenameOutcome,
+    ServerBehavior, TableFeatures, TableInheritance, TypeMapping, ValueRules,
 };
 pub use self::sql_dialect::CaseRules;
 pub use self::table_definitions::top_level_words;

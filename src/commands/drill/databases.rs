@@ -171,7 +171,7 @@ impl Databases {
                 continue;
             };
             let relay = Relay::start(Some(server)).await?;
-            match self.open(&through_relay(endpoint, &relay))?.mark().await {
+            match self.open(&through_relay(endpoint, &relay))?.write_counters().await {
                 Ok(_) => relays.push((role, relay)),
                 Err(error) => tracing::info!(%error, role, "cannot connect through a relay"),
             }

@@ -148,7 +148,12 @@ impl TargetCleanup {
     async fn drop_schema(&mut self) -> Result<()> {
         if !self.ported.is_empty() {
             let request = self.ddl_request(TaskKind::Objects);
-            let mut editor = self.target.writable()?.object_editor(request).await?;
+            let mut editor = self
+                .target
+                .writable()?
+                .schema()
+                .object_editor(request)
+                .await?;
             editor
                 .remove_own(&Vec::from_iter(self.ported.iter().rev()))
                 .await?;

@@ -12,7 +12,8 @@ use connector_base::shared::preflight::check_result_builders::format_name_list;
 use super::first_rows;
 
 const NAME: &str = "accents";
-const EFFECT: &str = "a lookup of Rene does not find René on the target, and the key accepts both";
+const EFFECT: &str =
+    "the target tells 'Rene' from 'René' and 'Rene ', in lookups and in these keys";
 
 /// Returns `None` if no such value was found in time.
 pub(super) async fn check(source: &dyn Connector, plan: &Plan) -> Option<Check> {
@@ -37,9 +38,9 @@ pub(super) async fn check(source: &dyn Connector, plan: &Plan) -> Option<Check> 
     Some(check.with_items([item]))
 }
 
-/// Returns whether text has a non-ASCII letter of an alphabet with accents: Latin, Greek or Cyrillic.
+/// Returns whether text has a Latin or Greek letter with an accent, a combining accent, or `ё`.
 fn has_accent(cell: &[u8]) -> bool {
-    let text = String::from_utf8_lossy(cell);
-    text.chars()
-        .any(|letter| !letter.is_ascii() && (letter.is_lowercase() || letter.is_uppercase()))
+    String::from_utf8_lossy(cell).chars().any(|letter| {
+        matches!(letter, 'À'..='ɏ' | 'Ḁ'..='ῼ' | '\u{300}'..='\u{36f}' | 'Ά'..='ΐ' | 'Ϊ'..='ΰ' | 'ϊ'..='ώ' | 'ё' | 'Ё')
+    })
 }

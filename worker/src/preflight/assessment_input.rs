@@ -75,8 +75,8 @@ pub(super) async fn read_zones(
     target: &dyn Connector,
 ) -> Result<ServerZones> {
     Ok(ServerZones {
-        source: source.default_time_zone().await?,
-        target: target.default_time_zone().await?,
+        source: source.monitor().default_time_zone().await?,
+        target: target.monitor().default_time_zone().await?,
     })
 }
 

@@ -18,7 +18,7 @@ pub(crate) async fn check(
     spec: &JobSpec,
     tables: &[TableSchema],
 ) -> Option<Check> {
-    let hidden = match connector.hidden(spec, tables).await {
+    let hidden = match connector.privileges().hidden_objects(spec, tables).await {
         Ok(hidden) => hidden,
         Err(error) => return Some(check_not_run(NAME, scope, error)),
     };

@@ -93,7 +93,7 @@ async fn check_filtered_cascades(
         child.has_filter() && plan.scope(spec, child).target.is_unknown()
     });
     let name = plan.table(*children.first()?).source.full_name();
-    if source.followable().ok()?.logs_cascades().await.ok()? {
+    if source.change_log().ok()?.logs_cascades().await.ok()? {
         return None;
     }
     let found = format!("the filter of {name} does not identify the job's target rows in SQL");
@@ -143,8 +143,9 @@ async fn check_filtered_values(source: &dyn Connector, plan: &Plan) -> Option<Ch
         }
     }
     let fixes = source
-        .followable()
+        .change_log()
         .ok()?
+        .publications()
         .full_row_logging_sql(&tables)
         .await
         .ok()?;

@@ -29,8 +29,9 @@ pub(super) async fn check(
 ) -> Option<Check> {
     let tables = tables_needing_old_rows(spec, planned).filter(|tables| !tables.is_empty())?;
     let mut fixes = match source
-        .followable()
+        .change_log()
         .ok()?
+        .publications()
         .full_row_logging_sql(&tables)
         .await
     {

@@ -27,7 +27,7 @@ pub(super) struct HostMeasurement {
 
 pub(crate) async fn measure_host(connector: &dyn Connector) -> Result<HostMeasurement> {
     let before = now_us();
-    let machine = connector.machine().await?;
+    let machine = connector.monitor().host_info().await?;
     let middle = before + (now_us() - before) / 2;
     let ahead_ms = machine
         .clock_us

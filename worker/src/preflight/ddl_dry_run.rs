@@ -71,7 +71,7 @@ pub(crate) async fn check(
         // Policies refer to roles that the job has not created yet.
         plan.objects.retain(|object| object.kind != "policy");
     }
-    let dry_run = match target.writable().ok()?.rehearse(&plan).await {
+    let dry_run = match target.writable().ok()?.schema().rehearse(&plan).await {
         Ok(dry_run) => dry_run?,
         Err(error) => return Some(check_not_run(NAME, CheckScope::Target, error)),
     };

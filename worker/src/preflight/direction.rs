@@ -75,12 +75,12 @@ async fn find_opposite_job(
     known: &[JobUid],
 ) -> Result<Option<JobUid>> {
     let mut candidates = known.to_vec();
-    candidates.extend(target.followable()?.capturing_jobs().await?);
+    candidates.extend(target.change_log()?.capturing_jobs().await?);
     for job in candidates {
         if !source.writable()?.job_records(&job).await?.has_fence {
             continue;
         }
-        let blocks = target.guardable()?.gates(Role::Target).await?;
+        let blocks = target.write_blocker()?.gates(Role::Target).await?;
         let is_cut_over = matches!(blocks, WriteBlockListing::Known(blocks)
             if blocks.iter().any(|block| block.job == job.0 && !block.is_open));
         if !is_cut_over {

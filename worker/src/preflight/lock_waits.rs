@@ -24,7 +24,7 @@ pub(crate) async fn check(
     let mut checks = Vec::new();
     for (connector, side) in [(source, CheckScope::Source), (target, CheckScope::Target)] {
         // The measurement itself uses one connection.
-        if matches!(connector.spare_connections().await, Ok(Some(spare)) if spare + 1 < CONNECTIONS_MIN)
+        if matches!(connector.monitor().spare_connections().await, Ok(Some(spare)) if spare + 1 < CONNECTIONS_MIN)
         {
             let found = "no connection may be left for noticing sessions that wait for the job";
             checks.push(warning(side, found).fix("-- raise the connection limit"));
@@ -51,7 +51,11 @@ pub(crate) async fn check_existing_tables(
             "-- if an application writes to the target, lower --partition-size and do not throttle";
         checks.push(warning(CheckScope::Target, found).fix(fix));
     }
-    let fixes = target.lock_visibility_fixes().await.unwrap_or_default();
+    let fixes = target
+        .privileges()
+        .lock_visibility_fixes()
+        .await
+        .unwrap_or_default();
     if !fixes.is_empty() {
         let found = "the account cannot see all sessions that wait for the job's row locks or DDL";
         checks.push(with_fixes(warning(CheckScope::Target, found), fixes));
@@ -89,14 +93,14 @@ fn warning(side: CheckScope, found: &str) -> Check {
         .means("an application may wait until the job's transaction ends")
 }
 
-/// Runs [`Connector::check_rows`] outside a job, and repeats the scan if it has to yield.
+/// Runs [`RowQueries::check_rows`] outside a job, and repeats the scan if it has to yield.
 pub(crate) async fn check_rows(
     source: &dyn Connector,
     tables: &[TableSchema],
     to: Engine,
 ) -> Vec<Check> {
     for _ in 0..SCAN_ATTEMPTS {
-        let scan = source.check_rows(tables.to_vec(), to);
+        let scan = source.queries().check_rows(tables.to_vec(), to);
         if let Some(checks) = Arc::new(LockOwner::default()).run(scan).await {
             return checks;
         }

@@ -85,11 +85,11 @@ pub(crate) async fn find_cutover(
     if spec.overwrite_active_target || spec.target.is_archive() {
         return Ok(None);
     }
-    let at_target = target.guardable()?.covering_gates(Role::Target).await?;
+    let at_target = target.write_blocker()?.covering_gates(Role::Target).await?;
     let at_source = if spec.source.is_archive() {
         WriteBlockListing::Known(Vec::new())
     } else {
-        source.guardable()?.covering_gates(Role::Source).await?
+        source.write_blocker()?.covering_gates(Role::Source).await?
     };
     let has_none = |gates: &WriteBlockListing| matches!(gates, WriteBlockListing::Known(gates) if gates.is_empty());
     if has_none(&at_source) && has_none(&at_target) {

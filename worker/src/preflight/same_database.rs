@@ -69,7 +69,11 @@ pub(crate) async fn is_configured_replica(
         .filter(|engine| spec.target.engine() == Some(*engine));
     Ok(
         engine.is_some_and(|engine| schemas_overlap(spec, tables, engine, false))
-            && matches_any_marker(target, &source.configured_upstream().await?).await?,
+            && matches_any_marker(
+                target,
+                &source.server_objects().configured_upstream().await?,
+            )
+            .await?,
     )
 }
 
@@ -79,7 +83,7 @@ pub(crate) async fn share_read_only_scope(
     source: &dyn Connector,
     target: &dyn Connector,
 ) -> Result<bool> {
-    let DatabaseIdentity { own, held, .. } = source.signs().await?;
+    let DatabaseIdentity { own, held, .. } = source.identity().await?;
     let same = matches_any_marker(target, &own).await?;
     drop(held);
     Ok(same)
@@ -106,8 +110,8 @@ async fn detect_relation(
     source: &dyn Connector,
     target: &dyn Connector,
 ) -> Result<(ServerRelation, bool)> {
-    let of_target = async { target.signs().await.map(|identity| identity.upstream) };
-    let (of_source, target_upstream) = tokio::join!(source.signs(), of_target);
+    let of_target = async { target.identity().await.map(|identity| identity.upstream) };
+    let (of_source, target_upstream) = tokio::join!(source.identity(), of_target);
     let DatabaseIdentity {
         own,
         upstream,
@@ -133,7 +137,7 @@ async fn detect_relation(
 
 async fn matches_any_marker(connector: &dyn Connector, markers: &[IdentityMarker]) -> Result<bool> {
     for marker in markers {
-        if connector.sees(marker).await? {
+        if connector.matches_marker(marker).await? {
             return Ok(true);
         }
     }

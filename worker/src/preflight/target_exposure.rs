@@ -117,7 +117,7 @@ async fn check_extensions(
     if !has_closed_member {
         return None;
     }
-    let mut open = match target.irrevocable_privileges(migrated).await {
+    let mut open = match target.privileges().irrevocable_privileges(migrated).await {
         Ok(open) => open,
         Err(error) => return Some(check_not_run(NAME, CheckScope::Target, error)),
     };
@@ -154,7 +154,7 @@ pub(crate) async fn check_default_privileges(
     if !fills_database(spec) || !enforces_limits(target) {
         return None;
     }
-    let roles = match target.automatic_grantees(Role::Target).await {
+    let roles = match target.privileges().automatic_grantees(Role::Target).await {
         Ok(roles) => roles.join(", "),
         Err(error) => return Some(check_not_run(DEFAULT_PRIVILEGES, CheckScope::Target, error)),
     };
@@ -182,8 +182,13 @@ pub(super) async fn check_grants(
     if enforces_limits(target) {
         return check_containers(source, target, source_engine, spec).await;
     }
-    let mut accounts = target.automatic_grantees(Role::Target).await.ok()?;
+    let mut accounts = target
+        .privileges()
+        .automatic_grantees(Role::Target)
+        .await
+        .ok()?;
     let entitled = source
+        .privileges()
         .automatic_grantees(Role::Source)
         .await
         .unwrap_or_default();
@@ -212,7 +217,11 @@ async fn check_containers(
     let rules = source.access_rules(spec).await.ok()?;
     let limits = AccessLimits::from_rules(rules, engine, spec);
     // No other role gets privileges on the copied objects by default.
-    let mut roles = target.automatic_grantees(Role::Target).await.ok()?;
+    let mut roles = target
+        .privileges()
+        .automatic_grantees(Role::Target)
+        .await
+        .ok()?;
     roles.push(PUBLIC.to_owned());
     let mut surplus = Vec::new();
     for rule in target.access_rules(spec).await.ok()? {

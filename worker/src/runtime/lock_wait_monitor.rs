@@ -62,7 +62,7 @@ pub(crate) async fn monitor_blockers(ctx: &TaskContext, task: Option<&TaskKind>)
         // Ignore errors, because the work unit reports connection problems itself.
         let query = async {
             let _turn = QUERYING.lock().await;
-            connector.waits_for(waiting).await
+            connector.queries().describe_blockers(waiting).await
         };
         let result = timeout(QUERY_INTERVAL, query).await;
         let found = result.ok().and_then(Result::ok).flatten();
@@ -94,7 +94,7 @@ pub(crate) async fn monitor_index_build(ctx: &TaskContext, task: Option<&TaskKin
         {
             let query = async {
                 let _turn = QUERYING.lock().await;
-                target.index_progress(&table).await
+                target.monitor().index_progress(&table).await
             };
             if let Ok(Ok(Some(progress))) = timeout(QUERY_INTERVAL, query).await {
                 ctx.meter.set_index_progress(progress);

@@ -82,7 +82,13 @@ async fn measure(job: &JobUid, source: &Endpoint, secrets: &Secrets) -> Option<u
         return None;
     }
     let source = connector::open(source, secrets).ok()?;
-    let resources = source.followable().ok()?.kept().await.ok()?;
+    let resources = source
+        .change_log()
+        .ok()?
+        .publications()
+        .list_slots()
+        .await
+        .ok()?;
     resources
         .iter()
         .find(|it| it.job == *job)

@@ -100,8 +100,8 @@ async fn maintain_session(source: Box<dyn Connector>, job: JobUid, is_delayed: b
     if is_delayed {
         sleep(CUTOVER_DELAY).await;
     }
-    let Ok(log) = source.followable() else { return };
-    while let Err(error) = log.attend(&job).await {
+    let Ok(log) = source.change_log() else { return };
+    while let Err(error) = log.publications().hold_liveness_lock(&job).await {
         tracing::debug!(%job, %error, "lost the source session that marks the job as active; reconnecting");
         sleep(RECONNECT_DELAY).await;
     }

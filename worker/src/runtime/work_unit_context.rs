@@ -170,7 +170,7 @@ impl TaskContext {
             return Ok(None);
         }
         let source = self.source()?;
-        let end = source.followable()?.written_end();
+        let end = source.change_log()?.written_end();
         self.meter.timed(WaitOn::Source, end).await.map(Some)
     }
 

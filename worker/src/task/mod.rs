@@ -384,7 +384,7 @@ async fn with_altered_tables(
         return Ok(with_staging_tables(job));
     }
     let target = pins.open(Role::Target, &job.spec, &shared.secrets)?;
-    let checkpoint = target.writable()?.follow_mark(&job.uid).await?;
+    let checkpoint = target.writable()?.checkpoint(&job.uid).await?;
     Ok(Arc::new(
         job.with_altered(&checkpoint.unwrap_or_default().altered),
     ))

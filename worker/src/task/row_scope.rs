@@ -76,7 +76,9 @@ pub(crate) async fn has_target_rows(
     if !holds_rows || condition.is_none() {
         return Ok(holds_rows);
     }
-    let counting = target.count_rows(ReadRequest::target(table).matching(condition));
+    let counting = target
+        .queries()
+        .count_rows(ReadRequest::target(table).matching(condition));
     Ok(counting.await.map_err(Error::of_target)? != Some(0))
 }
 

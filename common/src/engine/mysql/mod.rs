@@ -25,9 +25,10 @@ use super::split_syntax::SplitSyntax;
 use super::type_name_parser::{ParsedTypeName, is_text_type_name};
 use super::url_encoding::decode_component;
 use super::{
-    CaseFolding, CaseRules, CommentSupport, ConstraintSupport, Dialect, EngineFacts,
-    IdentifierLimit, IdentifierRules, MappingContext, MappingDiagnostics, ObjectBehavior,
-    ServerFlavor, SyntaxRules,
+    CaseFolding, CaseRules, Collations, CommentSupport, ConstraintSupport, DdlRewriting, Dialect,
+    EngineFacts, IdentifierLimit, IdentifierRules, MappingContext, MappingDiagnostics,
+    ObjectBehavior, ServerBehavior, ServerFlavor, SyntaxRules, TableFeatures, TypeMapping,
+    ValueRules,
 };
 use crate::plan::data_loss::Loss;
 use crate::row::cell_encoding::CellEncoding;
@@ -117,13 +118,15 @@ const FACTS: EngineFacts = EngineFacts {
 };
 
 impl Dialect for MysqlDialect {
-    fn logs_old_rows(&self) -> bool {
-        true
+    fn facts(&self) -> &'static EngineFacts {
+        &FACTS
     }
 
-    fn respell(&self, version: &str, _: Vec<&mut TableSchema>, objects: &mut [SchemaObject]) {
-        for object in objects {
-            flavor::stored_programs::adapt_to_version(object, version);
+    fn flavour(&self, version: &str) -> &'static str {
+        if is_mariadb(version) {
+            "MariaDB"
+        } else {
+            "MySQL"
         }
     }
 
@@ -131,25 +134,16 @@ impl Dialect for MysqlDialect {
         &object_syntax::MysqlObjectSyntax
     }
 
+    fn values(&self) -> &dyn super::value_storage::ValueStorage {
+        self
+    }
+
     fn split_syntax(&self) -> Option<&dyn SplitSyntax> {
         Some(self)
     }
+}
 
-    fn facts(&self) -> &'static EngineFacts {
-        &FACTS
-    }
-
-    fn shared_names(&self, table: &TableSchema, version: &str) -> Vec<(&'static str, String)> {
-        // Since MariaDB 12.1, foreign key names need only be unique per table.
-        if is_mariadb(version) && flavor::parse_version(version) >= (12, 1) {
-            return Vec::new();
-        }
-        let named = table.foreign_keys.iter().filter(|key| !key.name.is_empty());
-        named
-            .map(|key| ("foreign key", key.name.to_lowercase()))
-            .collect()
-    }
-
+impl TypeMapping for MysqlDialect {
     fn catalogue(&self) -> TypeEntries {
         types::all_types()
     }
@@ -186,103 +180,6 @@ impl Dialect for MysqlDialect {
         target_table_mapping::finish_tables(sources, tables, context, mapping);
     }
 
-    fn values(&self) -> &dyn super::value_storage::ValueStorage {
-        self
-    }
-
-    fn holds(&self, loss: Loss, column: &Column) -> bool {
-        use CanonicalType as T;
-        let held = &column.canonical;
-        match loss {
-            Loss::NegativeZero => matches!(held, T::Float32 | T::Float64),
-            Loss::NulInText => matches!(held, T::Text { .. }),
-            // MySQL stores an invalid ENUM value as the empty string.
-            Loss::NotAMember => matches!(held, T::Enum { .. }),
-            Loss::ZeroDate => held.is_dated(),
-            // TIME values range up to 838 hours.
-            Loss::NumberRange => matches!(held, T::Time { .. }),
-            _ => false,
-        }
-    }
-
-    fn refuses(&self, loss: Loss, column: &Column, version: &str) -> bool {
-        use CanonicalType as T;
-        let float = matches!(column.canonical, T::Float32 | T::Float64);
-        match loss {
-            Loss::NotANumber => {
-                float || matches!(column.canonical, T::Decimal { .. } | T::Int { .. })
-            }
-            // MariaDB drops the sign on loading.
-            Loss::NegativeZero => float && is_mariadb(version),
-            Loss::ZeroDate | Loss::DateRange => column.canonical.is_dated(),
-            _ => false,
-        }
-    }
-
-    fn left_out(&self, table: &TableSchema, mapping: &mut MappingDiagnostics) {
-        show_create_table_properties::note_omitted_clauses(table, mapping);
-        let columns = table.columns.iter();
-        let padded = columns.filter(|column| column.native_type.contains("zerofill"));
-        for column in padded {
-            let note = format!(
-                "{}.{}: ZEROFILL is not migrated, so values have no leading zeros on the target",
-                table.full_name(),
-                column.name
-            );
-            mapping.omit(Omission::column_clause(
-                "display format",
-                &table.full_name(),
-                &column.name,
-                "ZEROFILL",
-                note,
-            ));
-        }
-    }
-
-    fn jdbc_query(&self, scheme: &str, query: &str) -> String {
-        url_option_translation::jdbc_query(scheme, query)
-    }
-
-    fn url_option(&self, option: &RawUrlOption<'_>) -> OptionTranslation {
-        url_option_translation::translate_option(option)
-    }
-
-    fn maintenance_database(&self) -> &'static str {
-        "information_schema"
-    }
-
-    fn logs_whole_server(&self) -> bool {
-        true
-    }
-
-    fn default_schema(&self, url: &str) -> Option<String> {
-        let path = url.split('?').next().unwrap_or_default();
-        let (_, rest) = path.split_once("://")?;
-        let (_, database) = rest.split_once('/')?;
-        Some(decode_component(database)).filter(|name| !name.is_empty())
-    }
-
-    fn pin_for_new_host(&self, pinned: &ServerInstance) -> Option<ServerInstance> {
-        // A Galera cluster is known only by its name, which is often the default.
-        if pinned.runtime_id.contains(" wsrep_on ") {
-            return None;
-        }
-        // MySQL has a UUID. MariaDB has only `server_id`, which defaults to 1.
-        let mut pinned = pinned.clone();
-        if pinned.persistent_id.parse::<u32>().is_ok() {
-            pinned.persistent_id.clear();
-        }
-        Some(pinned)
-    }
-
-    fn flavour(&self, version: &str) -> &'static str {
-        if is_mariadb(version) {
-            "MariaDB"
-        } else {
-            "MySQL"
-        }
-    }
-
     fn translate(
         &self,
         tables: &mut [TableSchema],
@@ -291,22 +188,6 @@ impl Dialect for MysqlDialect {
         mapping: &mut MappingDiagnostics,
     ) {
         flavor::translate_flavor(tables, source, target, mapping);
-    }
-
-    fn merged_tables(&self, table: &TableSchema) -> Vec<String> {
-        storage_engine::merged_tables(table)
-    }
-
-    /// The partitioning clause starts on its own line. The first line is skipped because it may
-    /// contain the table comment.
-    fn partitions_in(&self, options: &str) -> Option<usize> {
-        let second = options.find('\n')?;
-        let at = second + options[second..].find("PARTITION BY")?;
-        options[..at].rfind('\n')
-    }
-
-    fn spell_out(&self, table: &mut TableSchema) {
-        show_create_table_properties::extract_ddl_properties(table);
     }
 
     fn split_collation(&self, type_name: &str) -> (String, Option<String>) {
@@ -337,39 +218,6 @@ impl Dialect for MysqlDialect {
             && !native.contains("binary")
     }
 
-    /// The server prints CHARACTER SET before COLLATE only for some column declarations, so it is
-    /// ignored. So is the default option of Aria, which a table keeps when it is converted to InnoDB.
-    fn needless_words(&self, words: &[&str]) -> usize {
-        match words {
-            ["CHARACTER", "SET", _, "COLLATE", ..] => 3,
-            ["PAGE_CHECKSUM=1", ..] => 1,
-            _ => 0,
-        }
-    }
-
-    fn settled(&self, text: String) -> String {
-        normalize_definitions::normalize_ddl(&text)
-    }
-
-    fn change(&self, before: &SchemaObject, now: &SchemaObject) -> Option<Vec<String>> {
-        if now.kind == SchemaObject::DATABASE {
-            return Some(now.statements.clone());
-        }
-        alter_sequence::alter_statements(before, now)
-    }
-
-    fn without_definer(&self, definition: String) -> String {
-        let words = definition.split_whitespace();
-        Vec::from_iter(words.filter(|word| !word.starts_with("DEFINER=")))
-            .join(" ")
-            .replacen(" SQL SECURITY DEFINER", "", 1)
-            .replacen(" SQL SECURITY INVOKER", "", 1)
-    }
-
-    fn is_respelled(&self, left: &str, right: &str) -> bool {
-        normalize_definitions::is_same_object(left, right)
-    }
-
     /// True for native ENUM and SET types, whatever words their value lists contain.
     fn lists_values(&self, column: &Column) -> bool {
         matches!(
@@ -378,6 +226,76 @@ impl Dialect for MysqlDialect {
         ) && !is_text_type_name(column.native_type.split('(').next().unwrap_or_default())
     }
 
+    fn left_out(&self, table: &TableSchema, mapping: &mut MappingDiagnostics) {
+        show_create_table_properties::note_omitted_clauses(table, mapping);
+        let columns = table.columns.iter();
+        let padded = columns.filter(|column| column.native_type.contains("zerofill"));
+        for column in padded {
+            let note = format!(
+                "{}.{}: ZEROFILL is not migrated, so values have no leading zeros on the target",
+                table.full_name(),
+                column.name
+            );
+            mapping.omit(Omission::column_clause(
+                "display format",
+                &table.full_name(),
+                &column.name,
+                "ZEROFILL",
+                note,
+            ));
+        }
+    }
+}
+
+impl ValueRules for MysqlDialect {
+    fn holds(&self, loss: Loss, column: &Column) -> bool {
+        use CanonicalType as T;
+        let held = &column.canonical;
+        match loss {
+            Loss::NegativeZero => matches!(held, T::Float32 | T::Float64),
+            Loss::NulInText => matches!(held, T::Text { .. }),
+            // MySQL stores an invalid ENUM value as the empty string.
+            Loss::NotAMember => matches!(held, T::Enum { .. }),
+            Loss::ZeroDate => held.is_dated(),
+            // TIME values range up to 838 hours.
+            Loss::NumberRange => matches!(held, T::Time { .. }),
+            _ => false,
+        }
+    }
+
+    fn refuses(&self, loss: Loss, column: &Column, version: &str) -> bool {
+        use CanonicalType as T;
+        let float = matches!(column.canonical, T::Float32 | T::Float64);
+        match loss {
+            Loss::NotANumber => {
+                float || matches!(column.canonical, T::Decimal { .. } | T::Int { .. })
+            }
+            // MariaDB drops the sign on loading.
+            Loss::NegativeZero => float && is_mariadb(version),
+            Loss::ZeroDate | Loss::DateRange => column.canonical.is_dated(),
+            _ => false,
+        }
+    }
+
+    /// A DECIMAL in a document is printed as `1.50`, which is parsed as the double `1.5`.
+    fn reformats_json(&self, version: &str) -> bool {
+        !is_mariadb(version)
+    }
+
+    fn may_replace_values(&self, old: &Column, new: &Column) -> bool {
+        (old.nullable && !new.nullable) || (new.auto_increment && !old.auto_increment)
+    }
+
+    fn computes_in_utc(&self, table: &TableSchema) -> bool {
+        let columns = || table.columns.iter();
+        columns().any(|column| matches!(column.canonical, CanonicalType::Timestamp { .. }))
+            && (!table.checks.is_empty()
+                || columns().any(|column| column.generated.is_some())
+                || table.indexes.iter().any(|index| index.columns.is_empty()))
+    }
+}
+
+impl Collations for MysqlDialect {
     /// All collations are PAD SPACE, including `_bin`, except the `nopad` and `0900` ones.
     fn pads(&self, column: &Column) -> bool {
         let collation = column.collation.clone().unwrap_or_default().to_lowercase();
@@ -386,7 +304,8 @@ impl Dialect for MysqlDialect {
 
     fn ignores_accents(&self, column: &Column) -> bool {
         let collation = column.collation.as_deref().unwrap_or_default();
-        self.folds_case(column) && !collation.contains("_as_")
+        let is_sensitive = collation.contains("_as_") || collation == "latin1_general_ci";
+        collation.contains("_ai") || (self.folds_case(column) && !is_sensitive)
     }
 
     fn folds_case(&self, column: &Column) -> bool {
@@ -422,17 +341,19 @@ impl Dialect for MysqlDialect {
         collation.is_some_and(|collation| !binary(collation))
     }
 
-    fn is_special_index(&self, definition: &str) -> bool {
-        let upper = definition.to_ascii_uppercase();
-        upper.starts_with("FULLTEXT") || upper.starts_with("SPATIAL")
-    }
-
     fn compares_bytes(&self, _: &TableSchema) -> bool {
         false
     }
 
     fn orders_alike(&self, _: &Column) -> bool {
         true
+    }
+}
+
+impl TableFeatures for MysqlDialect {
+    fn is_special_index(&self, definition: &str) -> bool {
+        let upper = definition.to_ascii_uppercase();
+        upper.starts_with("FULLTEXT") || upper.starts_with("SPATIAL")
     }
 
     /// DECIMAL columns must also have the same precision and scale.
@@ -446,17 +367,31 @@ impl Dialect for MysqlDialect {
         kind(one) == kind(two)
     }
 
-    fn computes_in_utc(&self, table: &TableSchema) -> bool {
-        let columns = || table.columns.iter();
-        columns().any(|column| matches!(column.canonical, CanonicalType::Timestamp { .. }))
-            && (!table.checks.is_empty()
-                || columns().any(|column| column.generated.is_some())
-                || table.indexes.iter().any(|index| index.columns.is_empty()))
+    fn shared_names(&self, table: &TableSchema, version: &str) -> Vec<(&'static str, String)> {
+        // Since MariaDB 12.1, foreign key names need only be unique per table.
+        if is_mariadb(version) && flavor::parse_version(version) >= (12, 1) {
+            return Vec::new();
+        }
+        let named = table.foreign_keys.iter().filter(|key| !key.name.is_empty());
+        named
+            .map(|key| ("foreign key", key.name.to_lowercase()))
+            .collect()
     }
 
-    /// Write detection covers only InnoDB tables.
-    fn marks(&self, table: &TableSchema) -> bool {
-        !table.non_transactional
+    fn spell_out(&self, table: &mut TableSchema) {
+        show_create_table_properties::extract_ddl_properties(table);
+    }
+
+    /// The partitioning clause starts on its own line. The first line is skipped because it may
+    /// contain the table comment.
+    fn partitions_in(&self, options: &str) -> Option<usize> {
+        let second = options.find('\n')?;
+        let at = second + options[second..].find("PARTITION BY")?;
+        options[..at].rfind('\n')
+    }
+
+    fn merged_tables(&self, table: &TableSchema) -> Vec<String> {
+        storage_engine::merged_tables(table)
     }
 
     fn plan_storage_engine(
@@ -472,18 +407,92 @@ impl Dialect for MysqlDialect {
     fn loading_definition(&self, table: &TableSchema) -> Option<TableSchema> {
         storage_engine::loading_definition(table)
     }
+}
+
+impl DdlRewriting for MysqlDialect {
+    /// The server prints CHARACTER SET before COLLATE only for some column declarations, so it is
+    /// ignored. So is the default option of Aria, which a table keeps when it is converted to InnoDB.
+    fn needless_words(&self, words: &[&str]) -> usize {
+        match words {
+            ["CHARACTER", "SET", _, "COLLATE", ..] => 3,
+            ["PAGE_CHECKSUM=1", ..] => 1,
+            _ => 0,
+        }
+    }
+
+    fn respell(&self, version: &str, _: Vec<&mut TableSchema>, objects: &mut [SchemaObject]) {
+        for object in objects {
+            flavor::stored_programs::adapt_to_version(object, version);
+        }
+    }
+
+    fn settled(&self, text: String) -> String {
+        normalize_definitions::normalize_ddl(&text)
+    }
+
+    fn without_definer(&self, definition: String) -> String {
+        let words = definition.split_whitespace();
+        Vec::from_iter(words.filter(|word| !word.starts_with("DEFINER=")))
+            .join(" ")
+            .replacen(" SQL SECURITY DEFINER", "", 1)
+            .replacen(" SQL SECURITY INVOKER", "", 1)
+    }
+
+    fn is_respelled(&self, left: &str, right: &str) -> bool {
+        normalize_definitions::is_same_object(left, right)
+    }
+
+    fn change(&self, before: &SchemaObject, now: &SchemaObject) -> Option<Vec<String>> {
+        if now.kind == SchemaObject::DATABASE {
+            return Some(now.statements.clone());
+        }
+        alter_sequence::alter_statements(before, now)
+    }
+}
+
+impl ServerBehavior for MysqlDialect {
+    fn maintenance_database(&self) -> &'static str {
+        "information_schema"
+    }
+
+    fn logs_whole_server(&self) -> bool {
+        true
+    }
+
+    fn default_schema(&self, url: &str) -> Option<String> {
+        let path = url.split('?').next().unwrap_or_default();
+        let (_, rest) = path.split_once("://")?;
+        let (_, database) = rest.split_once('/')?;
+        Some(decode_component(database)).filter(|name| !name.is_empty())
+    }
+
+    fn pin_for_new_host(&self, pinned: &ServerInstance) -> Option<ServerInstance> {
+        // A Galera cluster is known only by its name, which is often the default.
+        if pinned.runtime_id.contains(" wsrep_on ") {
+            return None;
+        }
+        // MySQL has a UUID. MariaDB has only `server_id`, which defaults to 1.
+        let mut pinned = pinned.clone();
+        if pinned.persistent_id.parse::<u32>().is_ok() {
+            pinned.persistent_id.clear();
+        }
+        Some(pinned)
+    }
+
+    fn jdbc_query(&self, scheme: &str, query: &str) -> String {
+        url_option_translation::jdbc_query(scheme, query)
+    }
+
+    fn url_option(&self, option: &RawUrlOption<'_>) -> OptionTranslation {
+        url_option_translation::translate_option(option)
+    }
+
+    fn logs_old_rows(&self) -> bool {
+        true
+    }
 
     fn omits_cascades(&self, version: &str) -> bool {
         is_mariadb(version) || flavor::parse_version(version) < (9, 6)
-    }
-
-    fn may_replace_values(&self, old: &Column, new: &Column) -> bool {
-        (old.nullable && !new.nullable) || (new.auto_increment && !old.auto_increment)
-    }
-
-    /// A DECIMAL in a document is printed as `1.50`, which is parsed as the double `1.5`.
-    fn reformats_json(&self, version: &str) -> bool {
-        !is_mariadb(version)
     }
 
     fn log_gap(&self, table: &TableSchema) -> Option<LogGap> {
@@ -493,6 +502,11 @@ impl Dialect for MysqlDialect {
         // The words may also be part of the table's comment.
         let count = |text: &str| text.matches("WITH SYSTEM VERSIONING").count();
         (count(&table.native_options) > count(&table.comment)).then_some(LogGap::SystemVersioned)
+    }
+
+    /// Write detection covers only InnoDB tables.
+    fn marks(&self, table: &TableSchema) -> bool {
+        !table.non_transactional
     }
 
     fn snapshot_cost(&self) -> &'static str {

@@ -14,7 +14,7 @@ const OFF_PAGE_BYTES_MIN: u32 = 256;
 /// The server's limit on the row size, less a reserve for lengths and NULL flags.
 const ROW_BYTES_MAX: u32 = 64_000;
 
-/// Implements `Dialect::merged_tables`, from the table option `UNION=(a, db.b)`.
+/// Implements `TableFeatures::merged_tables`, from the table option `UNION=(a, db.b)`.
 pub(crate) fn merged_tables(table: &TableSchema) -> Vec<String> {
     let (syntax, options) = (
         Engine::Mysql.syntax(),
@@ -35,7 +35,7 @@ pub(crate) fn merged_tables(table: &TableSchema) -> Vec<String> {
     syntax.split(list, ",").into_iter().map(full_name).collect()
 }
 
-/// Implements `Dialect::plan_storage_engine`.
+/// Implements `TableFeatures::plan_storage_engine`.
 pub(crate) fn plan_storage_engine(
     table: &mut TableSchema,
     is_wanted: bool,
@@ -80,7 +80,7 @@ pub(crate) fn plan_storage_engine(
     );
 }
 
-/// Implements `Dialect::loading_definition`. Lengthens short string columns, the longest first, so that
+/// Implements `TableFeatures::loading_definition`. Lengthens short string columns, the longest first, so that
 /// InnoDB can move their values off the page.
 pub(super) fn loading_definition(table: &TableSchema) -> Option<TableSchema> {
     if !table.keeps_storage_engine() {

@@ -56,7 +56,7 @@ fn is_immutable(routine: &SchemaObject) -> bool {
     create.is_some_and(|create| create.contains("\n IMMUTABLE"))
 }
 
-/// Implements `Dialect::widen_sequence`. A maximum below that of the former type is kept.
+/// Implements `TypeMapping::widen_sequence`. A maximum below that of the former type is kept.
 pub(crate) fn widen_sequence(column: &Column, bits: u8, objects: &mut [SchemaObject]) {
     const TYPES: [(u8, &str, i64); 3] = [
         (16, "smallint", i16::MAX as i64),

@@ -54,7 +54,7 @@ impl<'a> Domain<'a> {
     }
 }
 
-/// Implements `Dialect::inline_domains`.
+/// Implements `TypeMapping::inline_domains`.
 pub(super) fn inline_domains(table: &mut TableSchema, domains: &[SchemaObject]) {
     let (syntax, lexis) = (Engine::Postgres.syntax(), &Engine::Postgres.facts().lexis);
     for column in &mut table.columns {

@@ -28,9 +28,10 @@ use super::split_syntax::SplitSyntax;
 use super::type_name_parser::ParsedTypeName;
 use super::url_encoding::decode_component;
 use super::{
-    CaseFolding, CommentSupport, ConstraintSupport, Dialect, EngineFacts, IdentifierLimit,
-    IdentifierRules, MappingContext, MappingDiagnostics, ObjectBehavior, RenameOutcome,
-    ServerFlavor, SyntaxRules, TableInheritance,
+    CaseFolding, Collations, CommentSupport, ConstraintSupport, DdlRewriting, Dialect, EngineFacts,
+    IdentifierLimit, IdentifierRules, MappingContext, MappingDiagnostics, ObjectBehavior,
+    RenameOutcome, ServerBehavior, ServerFlavor, SyntaxRules, TableFeatures, TableInheritance,
+    TypeMapping, ValueRules,
 };
 use crate::base::error_code::Failure;
 use crate::plan::data_loss::Loss;
@@ -142,54 +143,24 @@ fn major_version(version: &str) -> Option<u32> {
 }
 
 impl Dialect for PostgresDialect {
+    fn facts(&self) -> &'static EngineFacts {
+        &FACTS
+    }
+
     fn object_syntax(&self) -> &dyn ObjectSyntax {
         &object_syntax::PostgresObjectSyntax
+    }
+
+    fn values(&self) -> &dyn super::value_storage::ValueStorage {
+        self
     }
 
     fn split_syntax(&self) -> Option<&dyn SplitSyntax> {
         Some(self)
     }
+}
 
-    fn facts(&self) -> &'static EngineFacts {
-        &FACTS
-    }
-
-    fn shared_names(&self, table: &TableSchema, _: &str) -> Vec<(&'static str, String)> {
-        // Only native DDL names the primary key; otherwise the server picks an unused name.
-        let key = table.native_key.as_deref().and_then(|sql| {
-            let (_, rest) = sql.split_once(" ADD CONSTRAINT ")?;
-            let (name, _) = rest.split_once(" PRIMARY KEY")?;
-            Some(name.trim_matches('"').replace("\"\"", "\""))
-        });
-        let key = key.filter(|_| table.native_ddl.is_some());
-        let indexes = table.indexes.iter().map(|index| index.name.clone());
-        indexes.chain(key).map(|name| ("index", name)).collect()
-    }
-
-    /// The primary key is the only constraint in these statements that can be deferrable. The keyword is
-    /// reserved, so the server quotes identifiers of that name, and it never prints `NOT DEFERRABLE`.
-    fn has_deferrable_key(&self, table: &TableSchema) -> bool {
-        let statements = table.native_key.iter().chain(&table.native_ddl);
-        statements
-            .flat_map(|sql| ddl_tokens::tokenize_ddl(sql))
-            .any(|token| token.is_word(&["deferrable"]))
-    }
-
-    /// Widens small integers in arithmetic, because the product of two `smallint` values is a
-    /// `smallint` and can overflow.
-    fn as_number(&self, column: &Column, is_computed: bool) -> Option<&'static str> {
-        let is_narrow = matches!(column.canonical, CanonicalType::Int { bits: ..64, .. });
-        (is_computed && is_narrow).then_some("bigint")
-    }
-
-    /// Skips the name of a NOT NULL constraint, which PostgreSQL stores since version 18.
-    fn needless_words(&self, words: &[&str]) -> usize {
-        match words {
-            ["CONSTRAINT", _, "NOT", ..] => 2,
-            _ => 0,
-        }
-    }
-
+impl TypeMapping for PostgresDialect {
     fn catalogue(&self) -> TypeEntries {
         types::all_types()
     }
@@ -245,67 +216,6 @@ impl Dialect for PostgresDialect {
         domains::inline_domains(table, domains);
     }
 
-    fn values(&self) -> &dyn super::value_storage::ValueStorage {
-        self
-    }
-
-    fn holds(&self, loss: Loss, column: &Column) -> bool {
-        use CanonicalType as T;
-        let held = &column.canonical;
-        match loss {
-            // A numeric of any precision can be NaN.
-            Loss::NotANumber => matches!(
-                held,
-                T::Float32 | T::Float64 | T::Decimal { .. } | T::Numeric
-            ),
-            Loss::NegativeZero => matches!(held, T::Float32 | T::Float64),
-            Loss::DateRange => held.is_dated(),
-            _ => false,
-        }
-    }
-
-    fn refuses(&self, loss: Loss, column: &Column, _: &str) -> bool {
-        use CanonicalType as T;
-        let taken = &column.canonical;
-        match loss {
-            Loss::NotANumber => matches!(taken, T::Decimal { .. } | T::Int { .. }),
-            Loss::NulInText => matches!(taken, T::Text { .. } | T::Enum { .. } | T::Set { .. }),
-            Loss::NotAMember => matches!(taken, T::Enum { .. }),
-            Loss::ZeroDate => taken.is_dated(),
-            // `time` is limited to one day; `interval` is not.
-            Loss::NumberRange => {
-                let native = column.native_type.to_ascii_lowercase();
-                matches!(taken, T::Time { .. }) && native.starts_with("time")
-            }
-            _ => false,
-        }
-    }
-
-    fn url_option(&self, option: &RawUrlOption<'_>) -> OptionTranslation {
-        url_option_translation::translate_option(option)
-    }
-
-    fn maintenance_database(&self) -> &'static str {
-        "postgres"
-    }
-
-    fn default_schema(&self, url: &str) -> Option<String> {
-        let query = url.split_once('?').map_or("", |(_, query)| query);
-        let named = query
-            .split('&')
-            .find_map(|pair| pair.strip_prefix("schema="));
-        Some(named.map_or_else(|| "public".to_owned(), decode_component))
-    }
-
-    fn pin_for_new_host(&self, pinned: &ServerInstance) -> Option<ServerInstance> {
-        // Only the port remains of the id if the account cannot read the system identifier.
-        let mut pinned = pinned.clone();
-        if pinned.persistent_id.starts_with(':') {
-            pinned.persistent_id.clear();
-        }
-        Some(pinned)
-    }
-
     fn text_column(&self, chars: u32, _: bool) -> (String, Option<(String, String)>) {
         (format!("varchar({chars})"), None)
     }
@@ -316,6 +226,13 @@ impl Dialect for PostgresDialect {
             ParsedTypeName::of(&column.native_type).and_then(|parsed| types::to_canonical(&parsed));
         let same = plain.is_some_and(|plain| kind(&plain) == kind(&column.canonical));
         !same && !matches!(column.canonical, CanonicalType::Enum { .. })
+    }
+
+    /// Widens small integers in arithmetic, because the product of two `smallint` values is a
+    /// `smallint` and can overflow.
+    fn as_number(&self, column: &Column, is_computed: bool) -> Option<&'static str> {
+        let is_narrow = matches!(column.canonical, CanonicalType::Int { bits: ..64, .. });
+        (is_computed && is_narrow).then_some("bigint")
     }
 
     fn says_less(&self, column: &Column, foreign: bool) -> bool {
@@ -350,6 +267,59 @@ impl Dialect for PostgresDialect {
         }
     }
 
+    fn widen_sequence(&self, column: &Column, bits: u8, objects: &mut [SchemaObject]) {
+        alter_routines_and_sequences::widen_sequence(column, bits, objects);
+    }
+}
+
+impl ValueRules for PostgresDialect {
+    fn holds(&self, loss: Loss, column: &Column) -> bool {
+        use CanonicalType as T;
+        let held = &column.canonical;
+        match loss {
+            // A numeric of any precision can be NaN.
+            Loss::NotANumber => matches!(
+                held,
+                T::Float32 | T::Float64 | T::Decimal { .. } | T::Numeric
+            ),
+            Loss::NegativeZero => matches!(held, T::Float32 | T::Float64),
+            Loss::DateRange => held.is_dated(),
+            _ => false,
+        }
+    }
+
+    fn refuses(&self, loss: Loss, column: &Column, _: &str) -> bool {
+        use CanonicalType as T;
+        let taken = &column.canonical;
+        match loss {
+            Loss::NotANumber => matches!(taken, T::Decimal { .. } | T::Int { .. }),
+            Loss::NulInText => matches!(taken, T::Text { .. } | T::Enum { .. } | T::Set { .. }),
+            Loss::NotAMember => matches!(taken, T::Enum { .. }),
+            Loss::ZeroDate => taken.is_dated(),
+            // `time` is limited to one day; `interval` is not.
+            Loss::NumberRange => {
+                let native = column.native_type.to_ascii_lowercase();
+                matches!(taken, T::Time { .. }) && native.starts_with("time")
+            }
+            _ => false,
+        }
+    }
+
+    fn is_binary(&self, column: &Column) -> bool {
+        // Remove the type modifier, as in `timestamp(3) without time zone`.
+        let declared = column.native_type.as_str();
+        let bare = match declared.split_once('(') {
+            Some((word, rest)) => {
+                let after = rest.split_once(')').map_or("", |(_, after)| after);
+                format!("{word}{after}")
+            }
+            None => declared.to_owned(),
+        };
+        BINARY_COPY_TYPES.contains(&bare.as_str())
+    }
+}
+
+impl Collations for PostgresDialect {
     fn folds_case(&self, column: &Column) -> bool {
         let native = column.native_type.to_ascii_lowercase();
         native.ends_with("citext")
@@ -372,7 +342,9 @@ impl Dialect for PostgresDialect {
             CanonicalType::Text { .. } | CanonicalType::Enum { .. } | CanonicalType::Json
         )
     }
+}
 
+impl TableFeatures for PostgresDialect {
     /// Integer and decimal types are mutually compatible, as are the text types.
     fn refers(&self, one: &Column, two: &Column) -> bool {
         use CanonicalType as T;
@@ -388,9 +360,61 @@ impl Dialect for PostgresDialect {
         name == other || texts == [true; 2] || (number(one) && number(two))
     }
 
+    fn shared_names(&self, table: &TableSchema, _: &str) -> Vec<(&'static str, String)> {
+        // Only native DDL names the primary key; otherwise the server picks an unused name.
+        let key = table.native_key.as_deref().and_then(|sql| {
+            let (_, rest) = sql.split_once(" ADD CONSTRAINT ")?;
+            let (name, _) = rest.split_once(" PRIMARY KEY")?;
+            Some(name.trim_matches('"').replace("\"\"", "\""))
+        });
+        let key = key.filter(|_| table.native_ddl.is_some());
+        let indexes = table.indexes.iter().map(|index| index.name.clone());
+        indexes.chain(key).map(|name| ("index", name)).collect()
+    }
+
+    /// The primary key is the only constraint in these statements that can be deferrable. The keyword is
+    /// reserved, so the server quotes identifiers of that name, and it never prints `NOT DEFERRABLE`.
+    fn has_deferrable_key(&self, table: &TableSchema) -> bool {
+        let statements = table.native_key.iter().chain(&table.native_ddl);
+        statements
+            .flat_map(|sql| ddl_tokens::tokenize_ddl(sql))
+            .any(|token| token.is_word(&["deferrable"]))
+    }
+
     /// The connector lists an index's columns only if they describe it fully.
     fn is_plain_index(&self, index: &Index) -> bool {
         !index.columns.is_empty()
+    }
+
+    fn partitions_in(&self, options: &str) -> Option<usize> {
+        options.starts_with(HYPERTABLE).then_some(0)
+    }
+
+    fn parents(&self, tables: &[&TableSchema]) -> Vec<Option<usize>> {
+        table_hierarchy::partition_parents(tables)
+    }
+
+    fn kin<'a>(&self, table: &'a TableSchema) -> Option<TableInheritance<'a>> {
+        table_hierarchy::parse_inheritance(table)
+    }
+
+    fn is_constraint_index(&self, index: &Index) -> bool {
+        { index.native.iter() }.any(|ddl| ddl.starts_with("ALTER TABLE"))
+    }
+
+    fn is_partitioned(&self, table: &TableSchema) -> bool {
+        table.member.is_some() && { table.native_ddl.iter() }
+            .any(|ddl| ddl.contains(") PARTITION BY "))
+    }
+}
+
+impl DdlRewriting for PostgresDialect {
+    /// Skips the name of a NOT NULL constraint, which PostgreSQL stores since version 18.
+    fn needless_words(&self, words: &[&str]) -> usize {
+        match words {
+            ["CONSTRAINT", _, "NOT", ..] => 2,
+            _ => 0,
+        }
     }
 
     fn refuse_moves(
@@ -421,10 +445,6 @@ impl Dialect for PostgresDialect {
         schema_rename::rename_default_schema(object, moves)
     }
 
-    fn widen_sequence(&self, column: &Column, bits: u8, objects: &mut [SchemaObject]) {
-        alter_routines_and_sequences::widen_sequence(column, bits, objects);
-    }
-
     fn respell(&self, version: &str, tables: Vec<&mut TableSchema>, objects: &mut [SchemaObject]) {
         if major_version(version) < Some(16) {
             return;
@@ -438,6 +458,10 @@ impl Dialect for PostgresDialect {
         }
     }
 
+    fn settled(&self, text: String) -> String {
+        normalize_expressions::normalize_ddl(&text)
+    }
+
     fn is_respelled(&self, left: &str, right: &str) -> bool {
         let (left, right) = (
             normalize_expressions::normalize_ddl(left),
@@ -447,62 +471,39 @@ impl Dialect for PostgresDialect {
             || ddl_tokens::equals_without_qualifiers(&right, &left)
     }
 
-    fn settled(&self, text: String) -> String {
-        normalize_expressions::normalize_ddl(&text)
-    }
-
-    fn parents(&self, tables: &[&TableSchema]) -> Vec<Option<usize>> {
-        table_hierarchy::partition_parents(tables)
-    }
-
-    fn kin<'a>(&self, table: &'a TableSchema) -> Option<TableInheritance<'a>> {
-        table_hierarchy::parse_inheritance(table)
-    }
-
     fn change(&self, before: &SchemaObject, now: &SchemaObject) -> Option<Vec<String>> {
         alter_routines_and_sequences::alter_object_statements(before, now)
     }
+}
 
-    fn is_binary(&self, column: &Column) -> bool {
-        // Remove the type modifier, as in `timestamp(3) without time zone`.
-        let declared = column.native_type.as_str();
-        let bare = match declared.split_once('(') {
-            Some((word, rest)) => {
-                let after = rest.split_once(')').map_or("", |(_, after)| after);
-                format!("{word}{after}")
-            }
-            None => declared.to_owned(),
-        };
-        BINARY_COPY_TYPES.contains(&bare.as_str())
+impl ServerBehavior for PostgresDialect {
+    fn maintenance_database(&self) -> &'static str {
+        "postgres"
     }
 
-    fn builds_indexes_concurrently(&self) -> bool {
-        true
+    fn default_schema(&self, url: &str) -> Option<String> {
+        let query = url.split_once('?').map_or("", |(_, query)| query);
+        let named = query
+            .split('&')
+            .find_map(|pair| pair.strip_prefix("schema="));
+        Some(named.map_or_else(|| "public".to_owned(), decode_component))
     }
 
-    fn is_constraint_index(&self, index: &Index) -> bool {
-        { index.native.iter() }.any(|ddl| ddl.starts_with("ALTER TABLE"))
+    fn pin_for_new_host(&self, pinned: &ServerInstance) -> Option<ServerInstance> {
+        // Only the port remains of the id if the account cannot read the system identifier.
+        let mut pinned = pinned.clone();
+        if pinned.persistent_id.starts_with(':') {
+            pinned.persistent_id.clear();
+        }
+        Some(pinned)
     }
 
-    fn is_partitioned(&self, table: &TableSchema) -> bool {
-        table.member.is_some() && { table.native_ddl.iter() }
-            .any(|ddl| ddl.contains(") PARTITION BY "))
-    }
-
-    fn partitions_in(&self, options: &str) -> Option<usize> {
-        options.starts_with(HYPERTABLE).then_some(0)
-    }
-
-    fn allows_early_read_back(&self, table: &TableSchema) -> bool {
-        !is_created_unlogged(table)
+    fn url_option(&self, option: &RawUrlOption<'_>) -> OptionTranslation {
+        url_option_translation::translate_option(option)
     }
 
     fn has_row_versions(&self) -> bool {
         true
-    }
-
-    fn scans_page_ranges(&self, version: &str) -> bool {
-        major_version(version) >= Some(14)
     }
 
     fn log_gap(&self, table: &TableSchema) -> Option<LogGap> {
@@ -514,6 +515,18 @@ impl Dialect for PostgresDialect {
             return Some(LogGap::Unlogged);
         }
         (table.native_options == NO_REPLICA_IDENTITY).then_some(LogGap::NoReplicaIdentity)
+    }
+
+    fn builds_indexes_concurrently(&self) -> bool {
+        true
+    }
+
+    fn allows_early_read_back(&self, table: &TableSchema) -> bool {
+        !is_created_unlogged(table)
+    }
+
+    fn scans_page_ranges(&self, version: &str) -> bool {
+        major_version(version) >= Some(14)
     }
 
     fn snapshot_cost(&self) -> &'static str {

@@ -1,7 +1,7 @@
 //! PostgreSQL's notation for the tests of a row predicate.
 
 use super::PostgresDialect;
-use crate::engine::Dialect;
+use crate::engine::TypeMapping;
 use crate::engine::mapping::indexes_and_keys::type_name;
 use crate::engine::predicate_syntax::{PredicateSyntax, in_list_sql, is_canonical_uuid};
 use crate::row::partition_hash::{HashedType, OFFSET, SEED};

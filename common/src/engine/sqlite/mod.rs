@@ -15,9 +15,10 @@ use super::object_syntax::ObjectSyntax;
 use super::split_syntax::SplitSyntax;
 use super::type_name_parser::{ParsedTypeName, contains_word};
 use super::{
-    CaseFolding, CaseRules, CommentSupport, ConstraintSupport, Dialect, EngineFacts,
-    IdentifierLimit, IdentifierRules, MappingContext, MappingDiagnostics, ObjectBehavior,
-    ServerFlavor, SyntaxRules,
+    CaseFolding, CaseRules, Collations, CommentSupport, ConstraintSupport, DdlRewriting, Dialect,
+    EngineFacts, IdentifierLimit, IdentifierRules, MappingContext, MappingDiagnostics,
+    ObjectBehavior, ServerBehavior, ServerFlavor, SyntaxRules, TableFeatures, TypeMapping,
+    ValueRules,
 };
 use crate::plan::data_loss::Loss;
 use crate::row::cell_encoding::CellEncoding;
@@ -109,8 +110,8 @@ const FACTS: EngineFacts = EngineFacts {
 };
 
 impl Dialect for SqliteDialect {
-    fn logs_net_changes(&self) -> bool {
-        true
+    fn facts(&self) -> &'static EngineFacts {
+        &FACTS
     }
 
     fn object_syntax(&self) -> &dyn ObjectSyntax {
@@ -120,24 +121,9 @@ impl Dialect for SqliteDialect {
     fn split_syntax(&self) -> Option<&dyn SplitSyntax> {
         Some(self)
     }
+}
 
-    fn facts(&self) -> &'static EngineFacts {
-        &FACTS
-    }
-
-    fn shared_names(&self, table: &TableSchema, _: &str) -> Vec<(&'static str, String)> {
-        let names = table
-            .indexes
-            .iter()
-            .map(|index| index.name.to_ascii_lowercase());
-        names.map(|name| ("index", name)).collect()
-    }
-
-    /// Numbers stored as text need a cast, because '9' sorts after '10'.
-    fn as_number(&self, column: &Column, _: bool) -> Option<&'static str> {
-        self.is_called_text(column).then_some("NUMERIC")
-    }
-
+impl TypeMapping for SqliteDialect {
     fn catalogue(&self) -> TypeEntries {
         types::all_types()
     }
@@ -174,6 +160,41 @@ impl Dialect for SqliteDialect {
         target_table_mapping::finish_tables(sources, tables, context, mapping);
     }
 
+    fn text_column(&self, _: u32, _: bool) -> (String, Option<(String, String)>) {
+        ("TEXT".to_owned(), None)
+    }
+
+    /// Numbers stored as text need a cast, because '9' sorts after '10'.
+    fn as_number(&self, column: &Column, _: bool) -> Option<&'static str> {
+        self.is_called_text(column).then_some("NUMERIC")
+    }
+
+    fn remark(&self, source: &Column, _: &Column) -> Option<&'static str> {
+        let is_list = matches!(source.canonical, CanonicalType::Enum { .. });
+        is_list.then_some("the enum values become a CHECK constraint")
+    }
+
+    fn left_out(&self, table: &TableSchema, mapping: &mut MappingDiagnostics) {
+        if let Some(ddl) = &table.native_ddl
+            && ddl.starts_with("CREATE VIRTUAL TABLE ")
+        {
+            let name = &table.name;
+            let note = format!("virtual table {name}: its rows are copied to an ordinary table");
+            mapping.omit(Omission::new("module of virtual table", name, ddl, note));
+        } else if let Some(ddl) = &table.native_ddl
+            && resolves_conflicts(ddl)
+        {
+            let name = &table.name;
+            let note = format!(
+                "{name}: ON CONFLICT clauses are not migrated, so a write that they ignored or \
+                 turned into a replacement fails on the target"
+            );
+            mapping.omit(Omission::new("conflict clauses of", name, ddl, note));
+        }
+    }
+}
+
+impl ValueRules for SqliteDialect {
     fn holds(&self, loss: Loss, column: &Column) -> bool {
         use CanonicalType as T;
         let held = &column.canonical;
@@ -203,10 +224,6 @@ impl Dialect for SqliteDialect {
         }
     }
 
-    fn default_schema(&self, _: &str) -> Option<String> {
-        Some("main".to_owned())
-    }
-
     /// SQLite ignores declared integer widths and string lengths. The reader enforces the limits of
     /// all other types.
     fn held(&self, canonical: &CanonicalType) -> CanonicalType {
@@ -219,11 +236,6 @@ impl Dialect for SqliteDialect {
             CanonicalType::Bytes { .. } => CanonicalType::Bytes { max_len: None },
             other => other.clone(),
         }
-    }
-
-    fn remark(&self, source: &Column, _: &Column) -> Option<&'static str> {
-        let is_list = matches!(source.canonical, CanonicalType::Enum { .. });
-        is_list.then_some("the enum values become a CHECK constraint")
     }
 
     /// Any column can hold any storage class, except the rowid and the typed columns of a STRICT
@@ -249,19 +261,9 @@ impl Dialect for SqliteDialect {
         }
         losses
     }
+}
 
-    fn text_column(&self, _: u32, _: bool) -> (String, Option<(String, String)>) {
-        ("TEXT".to_owned(), None)
-    }
-
-    /// True for an `INTEGER PRIMARY KEY`, which is an alias of the rowid.
-    fn is_row_number(&self, table: &TableSchema, name: &str) -> bool {
-        let declared = |column: &Column| column.native_type.eq_ignore_ascii_case("INTEGER");
-        matches!(table.primary_key.as_slice(), [key] if key == name)
-            && !table.native_options.contains("WITHOUT ROWID")
-            && table.column(name).is_some_and(declared)
-    }
-
+impl Collations for SqliteDialect {
     fn folds_case(&self, column: &Column) -> bool {
         let collation = column.collation.as_deref().unwrap_or_default();
         collation.eq_ignore_ascii_case("nocase")
@@ -297,6 +299,24 @@ impl Dialect for SqliteDialect {
     fn orders_alike(&self, column: &Column) -> bool {
         column.native_type.to_uppercase().contains("INT")
     }
+}
+
+impl TableFeatures for SqliteDialect {
+    /// True for an `INTEGER PRIMARY KEY`, which is an alias of the rowid.
+    fn is_row_number(&self, table: &TableSchema, name: &str) -> bool {
+        let declared = |column: &Column| column.native_type.eq_ignore_ascii_case("INTEGER");
+        matches!(table.primary_key.as_slice(), [key] if key == name)
+            && !table.native_options.contains("WITHOUT ROWID")
+            && table.column(name).is_some_and(declared)
+    }
+
+    fn shared_names(&self, table: &TableSchema, _: &str) -> Vec<(&'static str, String)> {
+        let names = table
+            .indexes
+            .iter()
+            .map(|index| index.name.to_ascii_lowercase());
+        names.map(|name| ("index", name)).collect()
+    }
 
     /// True if the index has no expression, predicate or collation. A name that contains
     /// parentheses counts as an expression.
@@ -313,24 +333,17 @@ impl Dialect for SqliteDialect {
     fn without_key(&self, options: &mut String) {
         options.clear();
     }
+}
 
-    fn left_out(&self, table: &TableSchema, mapping: &mut MappingDiagnostics) {
-        if let Some(ddl) = &table.native_ddl
-            && ddl.starts_with("CREATE VIRTUAL TABLE ")
-        {
-            let name = &table.name;
-            let note = format!("virtual table {name}: its rows are copied to an ordinary table");
-            mapping.omit(Omission::new("module of virtual table", name, ddl, note));
-        } else if let Some(ddl) = &table.native_ddl
-            && resolves_conflicts(ddl)
-        {
-            let name = &table.name;
-            let note = format!(
-                "{name}: ON CONFLICT clauses are not migrated, so a write that they ignored or \
-                 turned into a replacement fails on the target"
-            );
-            mapping.omit(Omission::new("conflict clauses of", name, ddl, note));
-        }
+impl DdlRewriting for SqliteDialect {}
+
+impl ServerBehavior for SqliteDialect {
+    fn default_schema(&self, _: &str) -> Option<String> {
+        Some("main".to_owned())
+    }
+
+    fn logs_net_changes(&self) -> bool {
+        true
     }
 
     fn log_gap(&self, table: &TableSchema) -> Option<LogGap> {

@@ -1,8 +1,8 @@
 //! SQLite's notation for range bounds and hashes. The connector defines the function `sterna_hash`.
 
 use super::SqliteDialect;
-use crate::engine::Dialect;
 use crate::engine::split_syntax::{ColumnHash, SplitSyntax, uuid_digits_sql};
+use crate::engine::{Collations, Dialect};
 use crate::schema::{CanonicalType, Column, TableSchema};
 
 impl SplitSyntax for SqliteDialect {

@@ -342,7 +342,7 @@ pub(super) fn note_differences(
             sensitive
                 .columns
                 .extend(is_free_text.then(|| column.clone()));
-        } else if from.dialect().ignores_accents(column)
+        } else if (from.dialect().ignores_accents(column) || from.dialect().pads(column))
             && indexes_and_keys::is_in_unique_key(source, &column.name)
         {
             keys.push(column.name.as_str());

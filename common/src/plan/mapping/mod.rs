@@ -6,7 +6,7 @@
 
 mod accepted_losses;
 pub mod case_insensitive;
-mod casts;
+pub mod casts;
 mod checks_and_partial_indexes;
 mod column_fidelity;
 mod comments;

@@ -2,6 +2,8 @@
 //! schema of the database that was backed up. As a target, it adopts the source's engine and
 //! accepts any table.
 
+mod target_api;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,13 +12,13 @@ use common::archive::{backup_name, backup_start_time, is_backup_name};
 use common::base::error_code::Code;
 use common::base::fault_injection::Fault;
 use common::base::id::JobUid;
-use common::cdc::Checkpoint;
+use common::cutover::block_scope::BlockScope;
 use common::engine::archive::{self, RecoveryTarget};
+use common::plan::naming;
 use common::plan::preflight_result::{Check, CheckScope};
-use common::plan::{Plan, TablePlan, naming};
-use common::protocol::lease::TxnId;
-use common::protocol::task::TaskKind;
 use common::schema::access_control::AccessRule;
+use common::schema::counters::{CounterFloor, LaggingCounter};
+use common::schema::inventory::reconcile::CatalogEntry;
 use common::schema::inventory::{Item, Notes};
 use common::schema::locale::DatabaseLocale;
 use common::schema::restricted_objects::has_large_objects;
@@ -26,36 +28,33 @@ use common::schema::{
     SchemaObject, TableRef, TableSchema, WriteCounters,
 };
 use common::spec::job::{Endpoint, JobSpec};
-use connector_base::api::access_control::{AccessGap, AccessRequest};
+use connector_base::api::databases::DatabaseServer;
 use connector_base::api::extension_data::{ExtensionData, ExtensionReader, ExtensionWriter};
-use connector_base::api::large_objects::{
-    LargeObject, LargeObjectChunk, LargeObjectCursor, LargeObjectWriter,
-};
+use connector_base::api::large_objects::{LargeObject, LargeObjectChunk, LargeObjectCursor};
+use connector_base::api::row_evaluator::RowEvaluator;
+use connector_base::shared::connection::scratch_database::{ScratchServer, ScratchSession};
 use connector_base::shared::connection::secrets::Secrets;
 use connector_base::shared::fault_injection;
 use connector_base::shared::preflight::check_result_builders::check_not_run;
 use connector_base::{
-    ApplierRequest, CheckRequest, Connector, DatabaseIdentity, DdlRequest, Error, IdentityMarker,
-    Inspection, ReadRequest, ResolveRequest, Result, Role, SourceReader, TargetApplier,
-    TargetConnector, TargetTableState, TargetWriter,
+    CatalogReader, CdcSource, CheckRequest, Connector, Counters, DatabaseIdentity, DdlRequest,
+    Error, IdentityMarker, Inspection, InstancePin, LargeObjectSource, Monitor, Privileges,
+    ReadRequest, Result, Role, RowQueries, RowSource, ServerObjects, SourceReader, TargetConnector,
+    Unsupported, WriteBlocker,
 };
 use tokio::sync::OnceCell;
 
 use crate::backup::backup_catalog::latest_selection::{self, SelectedBackup};
 use crate::backup::backup_catalog::{self, current_time};
-use crate::backup::change_staging_applier::{self, ArchiveApplier};
 use crate::backup::extension_data::{ArchivedExtensionData, ExtensionDataArchiver};
-use crate::backup::large_objects::{self, ArchivedLargeObjects, LargeObjectArchiver};
-use crate::backup::partition_writer::ArchivePartitionWriter;
+use crate::backup::large_objects::{self, ArchivedLargeObjects};
 use crate::backup::two_phase_commit_records::{
-    ACCOUNTS_PATH, BackupJobRecords, BackupStartRecord, JOB_RECORDS_PREFIX, LOCALE_PATH,
-    SCHEMA_OBJECTS_PATH,
+    BackupJobRecords, BackupStartRecord, JOB_RECORDS_PREFIX,
 };
-use crate::backup::{finalize, merge_changes};
 use crate::incremental::parent_validation;
 use crate::parquet_file::decode::ParquetProjection;
 use crate::restore::integrity_check::{IntegrityLevel, require_intact};
-use crate::restore::open_backup::{self, OpenBackup};
+use crate::restore::open_backup::OpenBackup;
 use crate::restore::read_request::{
     column_indexes, full_table_request, requested_partitions, requested_ranges,
 };
@@ -64,7 +63,7 @@ use crate::restore::schema_gaps::NEAREST_OPTION;
 use crate::restore::{adapt_table_definitions, point_in_time};
 use crate::source_format_lookup::engine_formats;
 use crate::store::object_operations::StoreFolder;
-use crate::store::schema_file::{ArchivedTable, BackupSchema, archived_objects};
+use crate::store::schema_file::{ArchivedTable, BackupSchema};
 
 /// The connector that reads and writes the backups in an archive.
 pub struct ArchiveConnector {
@@ -403,6 +402,79 @@ pub async fn new_backup_name(job: &JobUid, spec: &JobSpec) -> String {
 
 #[async_trait]
 impl Connector for ArchiveConnector {
+    fn queries(&self) -> &dyn RowQueries {
+        &Unsupported
+    }
+
+    fn monitor(&self) -> &dyn Monitor {
+        &Unsupported
+    }
+
+    fn privileges(&self) -> &dyn Privileges {
+        &Unsupported
+    }
+
+    fn server_objects(&self) -> &dyn ServerObjects {
+        &Unsupported
+    }
+
+    fn large_object_source(&self) -> &dyn LargeObjectSource {
+        self
+    }
+
+    async fn row_evaluator(&self) -> Result<Box<dyn RowEvaluator>> {
+        Err(Error::permanent(
+            Code::NotBuilt,
+            "this target has no constraints",
+        ))
+    }
+
+    fn pin_instance(&mut self, _: InstancePin) {}
+
+    async fn verify_checksums(&self, spec: &JobSpec) -> Result<()> {
+        self.check_files(spec, IntegrityLevel::Checksums).await
+    }
+
+    fn writable(&self) -> Result<&dyn TargetConnector> {
+        Ok(self)
+    }
+
+    fn database_server(&self) -> Result<&dyn DatabaseServer> {
+        Err(Error::permanent(
+            Code::NotBuilt,
+            "this engine has no server",
+        ))
+    }
+
+    fn extension_data(&self) -> Result<&dyn ExtensionData> {
+        Ok(self)
+    }
+
+    fn change_log(&self) -> Result<&dyn CdcSource> {
+        let what = "this engine has no change log, so it does not support CDC";
+        Err(Error::permanent(Code::NotBuilt, what))
+    }
+
+    fn set_block_scope(&mut self, _: BlockScope) {}
+
+    async fn scratch_server(&self) -> Result<Box<dyn ScratchServer>> {
+        let what = "this engine cannot create scratch databases";
+        Err(Error::permanent(Code::NotBuilt, what))
+    }
+
+    async fn scratch_session(&self) -> Result<Box<dyn ScratchSession>> {
+        let what = "this engine does not support live drills";
+        Err(Error::permanent(Code::NotBuilt, what))
+    }
+
+    fn write_blocker(&self) -> Result<&dyn WriteBlocker> {
+        let what = "this engine does not support blocking writes for a cutover";
+        Err(Error::permanent(Code::NotBuilt, what))
+    }
+}
+
+#[async_trait]
+impl CatalogReader for ArchiveConnector {
     async fn inspect(&self, role: Role, spec: &JobSpec) -> Result<Inspection> {
         match role {
             Role::Source => Ok(self.read_source(spec).await?.0),
@@ -410,85 +482,24 @@ impl Connector for ArchiveConnector {
         }
     }
 
-    async fn locale(&self, spec: &JobSpec) -> Result<Option<DatabaseLocale>> {
-        Ok(self.open_backup_for(Some(spec)).await?.locale)
-    }
-
     async fn inspect_source(&self, spec: &JobSpec) -> Result<(Inspection, Vec<Item>)> {
         self.read_source(spec).await
     }
 
-    async fn sample(&self, table: TableSchema, buckets: u32) -> Result<InspectedTable> {
-        let request = full_table_request(&table, CellForm::Canonical);
-        let files = self
-            .files_for_request(&self.open_backup().await?, &request)
-            .await?;
-        let parts: usize = files.iter().map(TableFileSet::part_count).sum();
-        let buckets = if files.iter().all(TableFileSet::is_splittable) {
-            parts.min(buckets as usize).max(1)
-        } else {
-            1
-        };
-        let bound = |no: usize| KeyBound(vec![(no * parts / buckets).to_string()]);
-        Ok(InspectedTable {
-            schema: table,
-            key: KeySample::new(
-                vec![archive::OBJECT_INDEX_KEY.to_owned()],
-                (1..buckets).map(bound).collect(),
-            ),
-        })
+    async fn source_tables(&self, spec: &JobSpec) -> Result<Vec<TableSchema>> {
+        Ok(self.inspect(Role::Source, spec).await?.tables)
     }
 
-    async fn mark(&self) -> Result<Option<WriteCounters>> {
-        Ok(Some(WriteCounters(self.open_backup().await?.name)))
+    async fn enumerate(&self, _: &JobSpec) -> Result<Vec<CatalogEntry>> {
+        Ok(Vec::new())
     }
 
-    async fn count(&self, table: &TableRef, limit: u64) -> Result<u64> {
-        let backup = self.open_backup().await?;
-        let same = |archived: &&ArchivedTable| {
-            archived.schema.name == table.name && archived.schema.schema == table.schema
-        };
-        let Some(table) = backup.schema.tables.iter().find(same) else {
-            return Ok(0);
-        };
-        let objects = backup.data_files(table, None).await?;
-        let rows: u64 = objects.iter().map(|object| object.rows).sum();
-        Ok(rows.min(limit))
+    async fn locale(&self, spec: &JobSpec) -> Result<Option<DatabaseLocale>> {
+        Ok(self.open_backup_for(Some(spec)).await?.locale)
     }
 
-    async fn read(&self, mut request: ReadRequest) -> Result<Box<dyn SourceReader>> {
-        let backup = self.open_backup().await?;
-        let stored_form = backup.schema.table(&request.table)?.form;
-        let dynamic = engine_formats(backup.schema.engine).dynamic_typing.as_ref();
-        let dynamic = dynamic
-            .filter(|_| (stored_form, request.form) == (CellForm::Native, CellForm::Canonical));
-        let reshape = dynamic
-            .map(|dynamic| (dynamic.batch_converter)(&request))
-            .transpose()?;
-        if reshape.is_some() {
-            request.form = CellForm::Native;
-        }
-        let files = self.files_for_request(&backup, &request).await?;
-        Ok(Box::new(ArchiveReader::start(files, reshape, request.room)))
-    }
-
-    async fn refresh(&self, _: &mut Vec<SchemaObject>, _: &JobSpec) -> Result<()> {
+    async fn refresh_objects(&self, _: &mut Vec<SchemaObject>, _: &JobSpec) -> Result<()> {
         Ok(())
-    }
-
-    async fn large_objects(
-        &self,
-        range: std::ops::RangeInclusive<u32>,
-    ) -> Result<Vec<LargeObject>> {
-        Ok(self.open_large_objects().await?.list(range))
-    }
-
-    async fn pieces(&self, read: LargeObjectCursor) -> Result<Vec<LargeObjectChunk>> {
-        self.open_large_objects().await?.read(read).await
-    }
-
-    fn extension_data(&self) -> Result<&dyn ExtensionData> {
-        Ok(self)
     }
 
     async fn access_rules(&self, spec: &JobSpec) -> Result<Vec<AccessRule>> {
@@ -501,10 +512,6 @@ impl Connector for ArchiveConnector {
             );
             Error::permanent(Code::Usage, what)
         })
-    }
-
-    async fn next_value(&self, table: &TableSchema) -> Result<Option<u64>> {
-        Ok(table.auto_increment)
     }
 
     async fn check(&self, request: CheckRequest) -> Vec<Check> {
@@ -536,11 +543,7 @@ impl Connector for ArchiveConnector {
         }]
     }
 
-    async fn verify_checksums(&self, spec: &JobSpec) -> Result<()> {
-        self.check_files(spec, IntegrityLevel::Checksums).await
-    }
-
-    async fn signs(&self) -> Result<DatabaseIdentity> {
+    async fn identity(&self) -> Result<DatabaseIdentity> {
         Ok(DatabaseIdentity {
             own: Vec::new(),
             upstream: Vec::new(),
@@ -549,12 +552,111 @@ impl Connector for ArchiveConnector {
         })
     }
 
-    async fn sees(&self, _: &IdentityMarker) -> Result<bool> {
+    async fn matches_marker(&self, _: &IdentityMarker) -> Result<bool> {
         Ok(false)
     }
 
-    fn writable(&self) -> Result<&dyn TargetConnector> {
-        Ok(self)
+    async fn write_counters(&self) -> Result<Option<WriteCounters>> {
+        Ok(Some(WriteCounters(self.open_backup().await?.name)))
+    }
+}
+
+#[async_trait]
+impl RowSource for ArchiveConnector {
+    async fn sample(&self, table: TableSchema, buckets: u32) -> Result<InspectedTable> {
+        let request = full_table_request(&table, CellForm::Canonical);
+        let files = self
+            .files_for_request(&self.open_backup().await?, &request)
+            .await?;
+        let parts: usize = files.iter().map(TableFileSet::part_count).sum();
+        let buckets = if files.iter().all(TableFileSet::is_splittable) {
+            parts.min(buckets as usize).max(1)
+        } else {
+            1
+        };
+        let bound = |no: usize| KeyBound(vec![(no * parts / buckets).to_string()]);
+        Ok(InspectedTable {
+            schema: table,
+            key: KeySample::new(
+                vec![archive::OBJECT_INDEX_KEY.to_owned()],
+                (1..buckets).map(bound).collect(),
+            ),
+        })
+    }
+
+    async fn sample_busy(&self, table: TableSchema, buckets: u32) -> Result<InspectedTable> {
+        self.sample(table, buckets).await
+    }
+
+    async fn read(&self, mut request: ReadRequest) -> Result<Box<dyn SourceReader>> {
+        let backup = self.open_backup().await?;
+        let stored_form = backup.schema.table(&request.table)?.form;
+        let dynamic = engine_formats(backup.schema.engine).dynamic_typing.as_ref();
+        let dynamic = dynamic
+            .filter(|_| (stored_form, request.form) == (CellForm::Native, CellForm::Canonical));
+        let reshape = dynamic
+            .map(|dynamic| (dynamic.batch_converter)(&request))
+            .transpose()?;
+        if reshape.is_some() {
+            request.form = CellForm::Native;
+        }
+        let files = self.files_for_request(&backup, &request).await?;
+        Ok(Box::new(ArchiveReader::start(files, reshape, request.room)))
+    }
+
+    async fn read_back(&self, request: ReadRequest) -> Result<Box<dyn SourceReader>> {
+        self.read(request).await
+    }
+
+    async fn read_view(&self, request: ReadRequest, _: Duration) -> Result<Box<dyn SourceReader>> {
+        self.read(request).await
+    }
+
+    async fn count(&self, table: &TableRef, limit: u64) -> Result<u64> {
+        let backup = self.open_backup().await?;
+        let same = |archived: &&ArchivedTable| {
+            archived.schema.name == table.name && archived.schema.schema == table.schema
+        };
+        let Some(table) = backup.schema.tables.iter().find(same) else {
+            return Ok(0);
+        };
+        let objects = backup.data_files(table, None).await?;
+        let rows: u64 = objects.iter().map(|object| object.rows).sum();
+        Ok(rows.min(limit))
+    }
+}
+
+#[async_trait]
+impl Counters for ArchiveConnector {
+    async fn next_values(&self, tables: &[&TableSchema]) -> Result<Vec<Option<u64>>> {
+        Ok(tables.iter().map(|table| table.auto_increment).collect())
+    }
+
+    async fn lagging_counters(&self, floors: &[CounterFloor<'_>]) -> Result<Vec<LaggingCounter>> {
+        self.counters_below(floors).await
+    }
+
+    async fn advance_counters(&self, _: &[CounterFloor<'_>]) -> Result<()> {
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl LargeObjectSource for ArchiveConnector {
+    async fn list_objects(&self, range: std::ops::RangeInclusive<u32>) -> Result<Vec<LargeObject>> {
+        Ok(self.open_large_objects().await?.list(range))
+    }
+
+    async fn copied_large_objects(
+        &self,
+        _: &common::base::id::JobUid,
+        _: &[u32],
+    ) -> Result<std::collections::BTreeMap<u32, String>> {
+        Ok(Default::default())
+    }
+
+    async fn read_chunks(&self, read: LargeObjectCursor) -> Result<Vec<LargeObjectChunk>> {
+        self.open_large_objects().await?.read(read).await
     }
 }
 
@@ -570,119 +672,5 @@ impl ExtensionData for ArchiveConnector {
     async fn writer(&self, _: Option<&[SchemaObject]>) -> Result<Box<dyn ExtensionWriter>> {
         let records = BackupJobRecords(self.backup_folder()?);
         Ok(Box::new(ExtensionDataArchiver::new(records)))
-    }
-}
-
-#[async_trait]
-impl TargetConnector for ArchiveConnector {
-    async fn occupied(&self, tables: &[TableRef]) -> Result<Vec<TargetTableState>> {
-        // Each job writes a new backup, so no table exists yet.
-        Ok(vec![TargetTableState::Absent; tables.len()])
-    }
-
-    fn ddl(&self, _: &Plan) -> Vec<String> {
-        Vec::new()
-    }
-
-    async fn define(&self, work: DdlRequest) -> Result<()> {
-        match &work.kind {
-            TaskKind::Create => self.start_backup(&work).await,
-            TaskKind::Index { table } => {
-                merge_changes::merge_table(
-                    BackupJobRecords(self.backup_folder()?),
-                    self.engine,
-                    *table,
-                    &work,
-                )
-                .await
-            }
-            // Record the current schema objects. The schema file has them as of the start of the
-            // job.
-            TaskKind::Objects => {
-                let records = BackupJobRecords(self.backup_folder()?);
-                records
-                    .put_encrypted(SCHEMA_OBJECTS_PATH, &archived_objects(&work))
-                    .await
-            }
-            // Keys and other definitions are already in the schema file.
-            _ => Ok(()),
-        }
-    }
-
-    async fn record_locale(&self, locale: &DatabaseLocale) -> Result<()> {
-        let records = BackupJobRecords(self.backup_folder()?);
-        records.put_encrypted(LOCALE_PATH, locale).await
-    }
-
-    async fn large_object_writer(&self, work: DdlRequest) -> Result<Box<dyn LargeObjectWriter>> {
-        let records = BackupJobRecords(self.backup_folder()?);
-        Ok(Box::new(
-            LargeObjectArchiver::open(&self.bucket, records, &work).await?,
-        ))
-    }
-
-    async fn sync_access(&self, request: AccessRequest) -> Result<Vec<AccessGap>> {
-        let records = BackupJobRecords(self.backup_folder()?);
-        request.current.still_ours().await?;
-        records.put_encrypted(ACCOUNTS_PATH, &request.rules).await?;
-        Ok(Vec::new())
-    }
-
-    async fn writer(&self, txn: TxnId, table: TablePlan) -> Result<Box<dyn TargetWriter>> {
-        let records = BackupJobRecords(self.backup_folder()?);
-        Ok(Box::new(ArchivePartitionWriter::new(
-            records,
-            txn,
-            table,
-            self.engine,
-        )))
-    }
-
-    async fn discard_partitions(
-        &self,
-        _: &DdlRequest,
-        outdated: &common::protocol::snapshot_task::OutdatedPartitions,
-        rows: &ReadRequest,
-    ) -> Result<()> {
-        let table = crate::store::schema_file::table_folder_name(&rows.table.full_name());
-        BackupJobRecords(self.backup_folder()?)
-            .discard(&table, &outdated.partitions)
-            .await
-    }
-
-    async fn resolve(&self, work: ResolveRequest) -> Result<(u32, u32)> {
-        self.resolve_with_notes(work, &Notes::default()).await
-    }
-
-    async fn resolve_with_notes(&self, work: ResolveRequest, notes: &Notes) -> Result<(u32, u32)> {
-        let folder = if self.backup.is_empty() {
-            open_backup::find_job_backup(&self.bucket, &work.job).await?
-        } else {
-            Some(self.backup_folder()?)
-        };
-        match folder {
-            Some(folder) => finalize::finalize_backup(&self.bucket, folder, &work, notes).await,
-            None => Ok((0, 0)),
-        }
-    }
-
-    async fn discard(&self, _: &str) -> Result<()> {
-        Ok(())
-    }
-
-    async fn applier(&self, work: ApplierRequest) -> Result<Box<dyn TargetApplier>> {
-        Ok(Box::new(ArchiveApplier::new(
-            BackupJobRecords(self.backup_folder()?),
-            work,
-            self.engine,
-        )))
-    }
-
-    async fn follow_mark(&self, _: &JobUid) -> Result<Option<Checkpoint>> {
-        change_staging_applier::read_checkpoint(&BackupJobRecords(self.backup_folder()?)).await
-    }
-
-    async fn prepared(&self) -> Result<Vec<TxnId>> {
-        Ok(Vec::new())
     }
 }

@@ -2,7 +2,9 @@
 //!
 //! Every engine implements [`Connector`] for inspection, preflight checks and reading. An engine
 //! also implements [`TargetConnector`] if it can be a target, [`CdcSource`] if it has a change log,
-//! and [`WriteBlocker`] if it can block writes for a cutover.
+//! and [`WriteBlocker`] if it can block writes for a cutover. Each consists of small traits, whose
+//! methods are required unless they only combine others. An engine without one of the optional parts
+//! returns [`Unsupported`] for it.
 //!
 //! Invariants: every statement has a timeout; every error is classified once, by the engine's
 //! connector; no password appears in an error, a log line or a metric.
@@ -15,12 +17,18 @@ pub mod shared;
 use common::plan::TablePlan;
 use common::spec::job::{Endpoint, ReloadSpec};
 
-pub use self::api::cdc_source::{CdcSource, LookupSnapshot, SnapshotRowFetcher, SourceHistory};
+pub use self::api::cdc_source::{
+    CdcSource, LogContinuity, LogPositions, LookupSnapshot, Publications, SchemaTracing,
+    SnapshotRowFetcher, SourceHistory,
+};
 pub use self::api::change_stream_and_applier::{
     ApplierRequest, CaptureSetupRequest, ChangeStream, FetchRequest, SourceTransaction,
     StreamRequest, TableSwap, TargetApplier,
 };
-pub use self::api::connector_trait::{CheckRequest, Connector, Inspection};
+pub use self::api::connector::{
+    CatalogReader, CheckRequest, Connector, Counters, Inspection, LargeObjectSource, Monitor,
+    Privileges, RowQueries, RowSource, ServerObjects,
+};
 pub use self::api::database_identity::{DatabaseIdentity, IdentityMarker};
 pub use self::api::endpoint_role_and_diagnostics::{CdcResource, HostInfo, Role, WaitCondition};
 pub use self::api::error::{Error, Result};
@@ -28,12 +36,13 @@ pub use self::api::external_write_check::ExternalWrites;
 pub use self::api::load_probe::{LoadProbe, PROBE_LOCK_TIMEOUT};
 use self::api::native_value_conversion::ArchiveSupport;
 pub use self::api::row_reader::{BatchSize, ReadRequest, SourceReader};
-pub use self::api::target::{
-    DdlDryRunResult, DdlRequest, RecoveryOutcome, RejectedDefinition, ResolveRequest,
-    TargetConnector, TargetTableState, TargetWriter,
+pub use self::api::target_connector::{
+    BulkLoader, DdlDryRunResult, DdlRequest, RecoveryOutcome, RejectedDefinition, ResolveRequest,
+    TargetConnector, TargetDdl, TargetSchema, TargetTableState, TargetWriter,
 };
+pub use self::api::unsupported::Unsupported;
 pub use self::api::write_block::{
-    CutoverRole, WriteBaselineRequest, WriteBlockRequest, WriteBlocker,
+    CutoverCounters, CutoverRole, WriteBaselineRequest, WriteBlockRequest, WriteBlocker,
 };
 use self::shared::connection::secrets::Secrets;
 pub use self::shared::connection::server_instance_pin::InstancePin;

@@ -38,7 +38,7 @@ pub(crate) async fn parent_end_position(
             kept_from: Some(end.position.order),
         };
         let source = ctx.source()?;
-        let opening = source.followable()?.changes(request);
+        let opening = source.change_log()?.changes(request);
         // Opening the stream fails with a specific error if the server differs or the position was
         // purged.
         ctx.meter.timed(WaitOn::Source, opening).await.map(drop)?;
@@ -98,8 +98,8 @@ pub(crate) async fn release_superseded_logs(ctx: &TaskContext) {
     let own = &ctx.job.uid;
     let releasing = async {
         let source = ctx.source()?;
-        let log = source.followable()?;
-        let retained = log.kept().await?;
+        let log = source.change_log()?;
+        let retained = log.publications().list_slots().await?;
         let markers = LogRetentionMarkers::of(&ctx.job.spec.target, &ctx.shared.secrets)?;
         if begins && !retained.iter().any(|retained| retained.job == *own) {
             // This source retains its log by its own settings, so there will be nothing to release.

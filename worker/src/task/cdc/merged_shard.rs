@@ -69,7 +69,7 @@ impl MergedShard {
         rows: ReadRequest,
     ) -> Result<()> {
         let misplaced = rows.matching(Some(format!("NOT {}", self.sql)));
-        match ctx.source()?.count_rows(misplaced).await? {
+        match ctx.source()?.queries().count_rows(misplaced).await? {
             None | Some(0) => Ok(()),
             Some(_) => Err(Error::refused(self.failure())),
         }
@@ -101,7 +101,7 @@ impl SiblingConflicts {
     pub(crate) fn retry_delay(&mut self, ctx: &TaskContext, error: &Error) -> Option<Duration> {
         let is_conflict = error.class == ErrorClass::Permanent
             && ctx.plan().ok()?.merges_shard(&ctx.job.spec)
-            && ctx.target().ok()?.is_unique_conflict(error);
+            && ctx.target().ok()?.queries().is_unique_conflict(error);
         if !is_conflict || self.since_commit >= RETRIES_MAX {
             return None;
         }

@@ -153,7 +153,7 @@ pub(super) async fn run(
     let source: Arc<dyn Connector> = ctx.source()?.into();
     let end = match to {
         CdcStopPoint::Open => {
-            let query = source.followable()?.log_end();
+            let query = source.change_log()?.log_end();
             ctx.meter.timed(WaitOn::Source, query).await?
         }
         // The real end position is read after the stream is opened.
@@ -334,7 +334,7 @@ impl<'a> CdcTask<'a> {
                 let history = self.vacated_keys.take();
                 buffer.table_editor().resume_replay(self.ctx, history);
             }
-            Box::pin(buffer.clean_up_orphans(self.source.followable()?)).await?;
+            Box::pin(buffer.clean_up_orphans(self.source.change_log()?)).await?;
         }
         self.progress.record_applied(buffer.checkpoint());
         self.next_schema_poll = None;
@@ -391,8 +391,8 @@ impl<'a> CdcTask<'a> {
             .extend(self.ignored_tables.iter().cloned());
         buffer
             .keyless
-            .omit_copied_changes(self.source.followable()?, &mut request);
-        let log = self.source.followable()?;
+            .omit_copied_changes(self.source.change_log()?, &mut request);
+        let log = self.source.change_log()?;
         let (head, plan) = (buffer.spool_head.as_ref(), buffer.job_plan());
         let history = &buffer.checkpoints.schema().history;
         if let Some((stream, end)) =
@@ -417,7 +417,7 @@ impl<'a> CdcTask<'a> {
     ) -> Result<Option<Checkpoint>> {
         match exit {
             StreamExit::Finished => {
-                Box::pin(buffer.clean_up_orphans(self.source.followable()?)).await?;
+                Box::pin(buffer.clean_up_orphans(self.source.change_log()?)).await?;
                 if !Box::pin(self.finish_schema_changes(buffer)).await? {
                     return Ok(None);
                 }
@@ -444,7 +444,7 @@ impl<'a> CdcTask<'a> {
         if self.strict() {
             Ok(None)
         } else {
-            self.source.followable()?.hold().await
+            self.source.change_log()?.open_lookup_snapshot().await
         }
     }
 
@@ -655,7 +655,7 @@ impl<'a> CdcTask<'a> {
             ChangeEvent::Rows(_) | ChangeEvent::Commit { .. } => return Ok(true),
         };
         if position.order > end
-            && let Some(rewound) = self.source.followable()?.rewind(position, end)
+            && let Some(rewound) = self.source.change_log()?.rewind(position, end)
         {
             *position = rewound;
         }

@@ -138,13 +138,13 @@ async fn poll_log_state(
     loop {
         let position = at.borrow().clone();
         let sampled_at = now_ms();
-        if let Ok(log) = source.followable()
+        if let Ok(log) = source.change_log()
             && let Ok(Ok(state)) = timeout(every, log.log_state(&job, &position)).await
         {
             meter.update_lag(|lag, _| lag.record_log_end(state.end, sampled_at));
             meter.update_cdc(|progress| progress.log = state);
         }
-        if !compared && let Ok(Ok(machine)) = timeout(every, source.machine()).await {
+        if !compared && let Ok(Ok(machine)) = timeout(every, source.monitor().host_info()).await {
             compared = true;
             if let Some(micros) = machine.clock_us {
                 let source_ms = u64::try_from(micros / 1_000).unwrap_or(0);

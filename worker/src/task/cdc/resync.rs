@@ -150,7 +150,7 @@ async fn hold(ctx: &TaskContext, sync: &SyncContext, from: &StartPosition) -> Re
     if !stale.is_empty() {
         Box::pin(capture_unchanged(ctx, &plan.tables, sync, &mut checkpoint)).await?;
     }
-    let waiting = source.followable()?.visible_end();
+    let waiting = source.change_log()?.visible_end();
     let visible = ctx.meter.timed(WaitOn::Source, waiting).await?.order;
     if !stale.is_empty() {
         if spooled
@@ -207,7 +207,7 @@ async fn suspend_changed_tables(
     checkpoint: &mut Checkpoint,
 ) -> Result<()> {
     let (mut seen, dropped) = inspect_source_tables(ctx, source, stale).await?;
-    let (plan, logs_cascades) = (ctx.plan()?, source.followable()?.logs_cascades().await?);
+    let (plan, logs_cascades) = (ctx.plan()?, source.change_log()?.logs_cascades().await?);
     plan.remove_omitted_keys(&mut seen, &plan.tables);
     let present = TableIndex::new(&seen);
     let (mut altered, alters) = (BTreeSet::new(), alters_stale_tables(ctx));
@@ -281,10 +281,12 @@ async fn capture(
         let is_captured = stale.contains(&no) || !checkpoint.apart.aside.contains_key(&no);
         captured.push(is_captured.then(|| table.clone()));
     }
-    let (log, job) = (source.followable()?, &ctx.job);
-    log.publish(&job.uid, &resumed, job.spec.set_replica_identity)
+    let (log, job) = (source.change_log()?, &ctx.job);
+    log.publications()
+        .publish(&job.uid, &resumed, job.spec.set_replica_identity)
         .await?;
-    log.watch(&job.uid, &captured, &Vec::from_iter(stale)).await
+    log.update_captured_tables(&job.uid, &captured, &Vec::from_iter(stale))
+        .await
 }
 
 /// Lists `tables` as altered in the checkpoint, so that a cutover builds their missing indexes.

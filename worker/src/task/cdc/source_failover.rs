@@ -32,7 +32,7 @@ pub(crate) async fn run(ctx: &TaskContext, task: FailoverTask) -> Result<TaskRes
     }
     // Positions on this server outrank all earlier ones, even those that are further in the history.
     let source = ctx.pins.open(Role::Source, &spec, &ctx.shared.secrets)?;
-    let read_until = source.followable()?.written_end().await?;
+    let read_until = source.change_log()?.written_end().await?;
     Ok(TaskResult::Recovered(Box::new(RecoveryResult::FailedOver(
         NewSource {
             identity,
@@ -107,7 +107,8 @@ async fn prove(ctx: &TaskContext, task: &FailoverTask) -> Result<String> {
     };
     let source = ctx.source()?;
     let proving = source
-        .followable()?
+        .change_log()?
+        .continuity()
         .continue_history(&ctx.job.uid, &history);
     ctx.meter.timed(WaitOn::Source, proving).await
 }

@@ -33,7 +33,7 @@ pub(crate) async fn run(ctx: &TaskContext) -> Result<TaskResult> {
         // transactions.
         let found = ctx
             .meter
-            .timed(WaitOn::Source, source.followable()?.log_position(text));
+            .timed(WaitOn::Source, source.change_log()?.log_position(text));
         return Ok(TaskResult::secured(found.await?, None));
     }
     if let Some(since) = ctx.job.spec.since() {
@@ -50,7 +50,11 @@ pub(crate) async fn run(ctx: &TaskContext) -> Result<TaskResult> {
         // Publish first: transactions that are open now will have ended once this copy has its
         // start position.
         let (tables, sets) = (&ctx.plan()?.tables, ctx.job.spec.set_replica_identity);
-        source.followable()?.publish(job, tables, sets).await?;
+        source
+            .change_log()?
+            .publications()
+            .publish(job, tables, sets)
+            .await?;
     }
     let start_position = match secure(ctx, &*source, BTreeSet::new()).await {
         Err(error) if error.class == ErrorClass::Permanent => {
@@ -62,7 +66,8 @@ pub(crate) async fn run(ctx: &TaskContext) -> Result<TaskResult> {
         Box::pin(identify_tables(ctx, &start_position)).await;
     }
     // Read the write counters last, because the CDC setup also changes them.
-    let inspecting = futures::future::try_join(source.mark(), find_outdated_tables(ctx, &*source));
+    let inspecting =
+        futures::future::try_join(source.write_counters(), find_outdated_tables(ctx, &*source));
     let (marker, outdated) = ctx
         .meter
         .timed(WaitOn::Source, Box::pin(inspecting))
@@ -125,7 +130,7 @@ pub(crate) async fn secure(
         publication: ctx.job.spec.publication.clone(),
         current: ctx.lease_check(),
     };
-    let establishing = source.followable()?.secure(work);
+    let establishing = source.change_log()?.establish_start_position(work);
     ctx.meter.timed(WaitOn::Source, establishing).await
 }
 

@@ -31,10 +31,10 @@ pub(crate) async fn remove(ctx: &TaskContext) -> Result<()> {
     let (source, target) = (ctx.source()?, ctx.target()?);
     // Reverse replication captures changes on the target.
     for side in [&source, &target] {
-        for job in side.followable()?.capturing_jobs().await? {
+        for job in side.change_log()?.capturing_jobs().await? {
             if children.contains(&job) {
                 tracing::info!(%job, "ending the change capture of an abandoned job");
-                side.followable()?.release(&job).await?;
+                side.change_log()?.release(&job).await?;
             }
         }
     }
@@ -46,7 +46,10 @@ pub(crate) async fn remove(ctx: &TaskContext) -> Result<()> {
             let mut request = roll_back_request(&job, TaskNo(BEYOND_JOB), &prepared);
             request.drop_bookkeeping = false;
             target.writable()?.resolve(request).await?;
-            target.writable()?.discard(&staging_prefix(&job)).await?;
+            target
+                .writable()?
+                .drop_staging_tables(&staging_prefix(&job))
+                .await?;
             remove_job(&*target, &job, TaskNo(BEYOND_JOB + 1), &[]).await?;
         }
     }

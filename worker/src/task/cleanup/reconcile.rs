@@ -34,7 +34,7 @@ async fn add_write_block(ctx: &TaskContext, side: Side, records: &mut JobRecords
         Side::Source => (ctx.source()?, Role::Source),
         Side::Target => (ctx.target()?, Role::Target),
     };
-    let blocks = match connector.guardable()?.gates(role).await? {
+    let blocks = match connector.write_blocker()?.gates(role).await? {
         WriteBlockListing::Known(blocks) => blocks,
         WriteBlockListing::Unknown(failure) => return Err(Error::refused(failure)),
     };
@@ -55,7 +55,7 @@ async fn add_write_block(ctx: &TaskContext, side: Side, records: &mut JobRecords
         active_rows: Default::default(),
         current: ctx.lease_check(),
     };
-    if let Some(token) = connector.guardable()?.fencing_token(&request).await? {
+    if let Some(token) = connector.write_blocker()?.fencing_token(&request).await? {
         records.add_task(TaskNo((token >> u32::BITS) as u32));
     }
     Ok(())

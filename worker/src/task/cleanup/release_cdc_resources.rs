@@ -10,7 +10,7 @@ use crate::runtime::work_unit_context::TaskContext;
 
 pub(crate) async fn run(ctx: &TaskContext) -> Result<TaskResult> {
     let source = ctx.source()?;
-    let released = source.followable()?.release(&ctx.job.uid);
+    let released = source.change_log()?.release(&ctx.job.uid);
     match ctx.meter.timed(WaitOn::Source, released).await {
         // A dropped database must not hold back the rest of its server. A renamed one keeps its slot.
         Err(error)
@@ -22,7 +22,7 @@ pub(crate) async fn run(ctx: &TaskContext) -> Result<TaskResult> {
                 &endpoint.with_database(endpoint.default_database()),
                 &ctx.shared.secrets,
             )?;
-            let released = server.followable()?.release(&ctx.job.uid).await;
+            let released = server.change_log()?.release(&ctx.job.uid).await;
             if let Err(error) = released {
                 tracing::warn!(%error, "if the database was renamed, drop the replication slot sterna_{}", ctx.job.uid);
             }

@@ -71,7 +71,10 @@ async fn resolve(ctx: &TaskContext, work: ResolveRequest) -> Result<TaskResult> 
     }
     if let Some(reload) = reload {
         // Drop the reload's staging tables and the old tables that it replaced.
-        target.writable()?.discard(&reload.place).await?;
+        target
+            .writable()?
+            .drop_staging_tables(&reload.place)
+            .await?;
     }
     let mut items = match &altered {
         Some(plan) => Box::pin(validate_reloaded_keys(ctx, plan, completes)).await?,
@@ -147,7 +150,7 @@ async fn plan_with_keys_to_validate(
     let (target, job) = (ctx.target()?, &ctx.job);
     let checkpoint = target
         .writable()?
-        .follow_mark(&job.uid)
+        .checkpoint(&job.uid)
         .await?
         .unwrap_or_default();
     let has_other_tables =

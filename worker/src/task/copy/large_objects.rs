@@ -82,7 +82,13 @@ pub(crate) async fn copy_unplanned(ctx: &TaskContext) -> Result<()> {
     {
         return Ok(());
     }
-    if !ctx.source()?.large_objects(0..=u32::MAX).await?.is_empty() {
+    if !ctx
+        .source()?
+        .large_object_source()
+        .list_objects(0..=u32::MAX)
+        .await?
+        .is_empty()
+    {
         Box::pin(run(ctx, true)).await?;
     }
     Ok(())
@@ -214,7 +220,10 @@ impl LargeObjectSync<'_> {
         let (started, snapshot, end) = (Instant::now(), self.ctx.snapshot()?, *range.end());
         let listing = match &snapshot {
             Some(snapshot) => snapshot.large_objects(range.clone()),
-            None => self.source.large_objects(range.clone()),
+            None => self
+                .source
+                .large_object_source()
+                .list_objects(range.clone()),
         };
         let both = futures::future::try_join(listing, self.writer.list(range));
         let (source, target) = self.ctx.meter.timed(WaitOn::Source, both).await?;
@@ -249,6 +258,7 @@ impl LargeObjectSync<'_> {
             let numbers = Vec::from_iter(outdated.iter().copied());
             let own = self
                 .target
+                .large_object_source()
                 .copied_large_objects(&ctx.job.uid, &numbers)
                 .await?;
             for (number, digest) in self.first_copies(&numbers).await? {
@@ -295,7 +305,7 @@ impl LargeObjectSync<'_> {
             let started = Instant::now();
             let reading = match &snapshot {
                 Some(snapshot) => snapshot.pieces(read),
-                None => self.source.pieces(read),
+                None => self.source.large_object_source().read_chunks(read),
             };
             let mut chunks = ctx.meter.timed(WaitOn::Source, reading).await?;
             let Some(last) = chunks.last() else {
@@ -330,6 +340,7 @@ impl LargeObjectSync<'_> {
         });
         own.extend(
             self.target
+                .large_object_source()
                 .copied_large_objects(&ctx.job.uid, numbers)
                 .await?,
         );
@@ -351,7 +362,9 @@ impl LargeObjectSync<'_> {
         } else {
             self.target
         };
-        side.copied_large_objects(job, numbers).await
+        side.large_object_source()
+            .copied_large_objects(job, numbers)
+            .await
     }
 
     /// Removes the copies of deleted objects, and updates comments, owners and privileges.
@@ -542,13 +555,19 @@ async fn first_differences(
 ) -> Result<Vec<u32>> {
     let mut next = Some(0);
     while let Some(first) = next {
-        let listed = one.large_objects(first..=u32::MAX).await?;
+        let listed = one
+            .large_object_source()
+            .list_objects(first..=u32::MAX)
+            .await?;
         if listed.is_empty() {
             break;
         }
         let page = Page::new(
             listed,
-            other.large_objects(first..=u32::MAX).await?,
+            other
+                .large_object_source()
+                .list_objects(first..=u32::MAX)
+                .await?,
             u32::MAX,
         );
         let differing = if counts_missing {

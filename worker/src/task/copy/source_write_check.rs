@@ -18,7 +18,7 @@ use crate::task::verify::schema_check::write_tracked_tables;
 pub(crate) async fn run(ctx: &TaskContext, before: Option<WriteCounters>) -> Result<TaskResult> {
     let source = ctx.source()?;
     let now = match &before {
-        Some(_) => source.mark().await?,
+        Some(_) => source.write_counters().await?,
         None => None,
     };
     // If the write counters do not cover every table, all tables are read again.
@@ -41,7 +41,7 @@ pub(crate) async fn probe(
     table: TableNo,
     before: WriteCounters,
 ) -> Result<TaskResult> {
-    let is_busy = ctx.source()?.mark().await?.as_ref() != Some(&before);
+    let is_busy = ctx.source()?.write_counters().await?.as_ref() != Some(&before);
     let horizon = Box::pin(changed_rows::target_horizon(ctx, table, &before, is_busy)).await?;
     let found = if is_busy {
         WriteDetectionResult::Unknown

@@ -108,7 +108,7 @@ pub(super) async fn test_creation(ctx: &TaskContext, end: &CutoverEndpoint) -> R
     if !is_tested || leaves_to_primary(ctx, end.side) {
         return Ok(());
     }
-    let blocker = end.connector.guardable()?;
+    let blocker = end.connector.write_blocker()?;
     match create_if_missing(blocker, &end.work).await {
         Ok(()) => blocker.disarm(&end.work).await,
         Err(error) => require_acceptance(ctx, ctx.plan()?, &end.work, error),
@@ -126,7 +126,7 @@ pub(super) async fn follow_manual_block(
         return;
     }
     let updating = async {
-        let blocker = end.connector.guardable()?;
+        let blocker = end.connector.write_blocker()?;
         if is_active {
             create_if_missing(blocker, &end.work).await?;
             blocker.drop_triggers(&end.work).await
@@ -174,7 +174,7 @@ pub(crate) async fn write_at_completion(ctx: &TaskContext) -> Result<()> {
     }
     let (plan, target) = (ctx.whole_plan().await?, ctx.target()?);
     let work = write_block_request(ctx, plan.tables.clone(), Side::Target);
-    let (work, blocker) = (with_active_rows(work, &plan, spec), target.guardable()?);
+    let (work, blocker) = (with_active_rows(work, &plan, spec), target.write_blocker()?);
     // The job has no triggers that could remain, so every error only concerns the record.
     let written = match create_if_missing(blocker, &work).await {
         Ok(()) => blocker.drop_triggers(&work).await,

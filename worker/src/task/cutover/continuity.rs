@@ -26,11 +26,11 @@ async fn find_doubt(
     side: &CutoverEndpoint,
     coverage: Option<VerificationCoverage>,
 ) -> Result<Option<Check>> {
-    let (Ok(log), spec) = (side.connector.followable(), &ctx.job.spec) else {
+    let (Ok(log), spec) = (side.connector.change_log(), &ctx.job.spec) else {
         return Ok(None);
     };
     let failed = |found: String| Check::failed(NAME, side.work.end, Code::CutoverRefused, found);
-    match log.ensure_not_superseded().await {
+    match log.continuity().ensure_not_superseded().await {
         Err(error) if error.failure.code == Code::SourceOther => {
             let check = failed(error.failure.what)
                 .means("the application may write to a server that the job does not use")
@@ -44,7 +44,7 @@ async fn find_doubt(
     else {
         return Ok(None);
     };
-    let continuous_ms = log.continuous_for_ms().await?;
+    let continuous_ms = log.continuity().continuous_for_ms().await?;
     Ok(continuous_ms.filter(|ms| *ms < age_ms).map(|_| {
         failed("the server has restarted since the last verification".to_owned())
             .means(

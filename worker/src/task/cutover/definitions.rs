@@ -14,7 +14,7 @@ use common::schema::access_limits::{AccessLimits, row_security_by_table};
 use common::schema::{ObjectStage, TableRef, TableSchema};
 use common::spec::job::JobSpec;
 use connector_base::shared::preflight::check_result_builders::{check_not_run, format_name_list};
-use connector_base::{Result, Role};
+use connector_base::{Result, Role, TargetSchema};
 
 use super::endpoint::CutoverEndpoint;
 use super::{measure_downtime, new_databases};
@@ -157,8 +157,7 @@ async fn check_new_side(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Che
         checks.push(migration.rehearse(with_rules, objects.collect()).await);
         if step.is_first {
             checks.extend(Box::pin(check_later_owners(ctx, &migration, is_unchanged)).await?);
-            checks.extend(target.writable()?.check_namesakes(plan, spec).await?);
-            checks.extend(target.writable()?.check_definers(plan, spec).await?);
+            checks.extend(check_new_objects(target.writable()?.schema(), plan, spec).await?);
         }
     }
     if plan.surveyed && target.writable()?.enforces_access_limits() {
@@ -174,6 +173,17 @@ async fn check_new_side(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Che
         checks.extend(migration.compare().await?);
     }
     Ok(checks)
+}
+
+/// Checks that the first cutover can create the plan's objects as the source has them.
+async fn check_new_objects(
+    target: &dyn TargetSchema,
+    plan: &Plan,
+    spec: &JobSpec,
+) -> Result<Vec<Check>> {
+    let namesakes = target.check_namesakes(plan, spec).await?;
+    let definers = target.check_definers(plan, spec).await?;
+    Ok(namesakes.into_iter().chain(definers).collect())
 }
 
 /// Names the added or altered tables that will have row-level security only on the new side. Sterna
@@ -275,7 +285,8 @@ async fn check_schema_changes(ctx: &TaskContext, step: &CutoverTask) -> Result<V
     let mut checks = vec![schema_changes::with_side_names(check, &ctx.job.spec)];
     if ctx.job.spec.mirrors_schema() {
         let target = ctx.target()?;
-        checks.extend(target.writable()?.check_replacements(&changed).await?);
+        let schema = target.writable()?.schema();
+        checks.extend(schema.check_replacements(&changed).await?);
     }
     Ok(checks)
 }
@@ -308,7 +319,7 @@ pub(crate) async fn reject_late_ddl(ctx: &TaskContext, step: &CutoverTask) -> Re
         return Ok(());
     }
     let old = CutoverEndpoint::open(ctx, step, Side::Source)?;
-    let mut columns = old.connector.guardable()?.columns(&old.work).await?;
+    let mut columns = old.connector.write_blocker()?.columns(&old.work).await?;
     let tables = old.work.tables.iter();
     let known: BTreeMap<TableRef, &TableSchema> =
         tables.map(|planned| (planned.place(), planned)).collect();

@@ -24,7 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub(crate) async fn run(ctx: &TaskContext, drain: DrainTask) -> Result<TaskResult> {
     let (source, target) = (ctx.source()?, ctx.target()?);
     if drain.look {
-        let checkpoint = target.writable()?.follow_mark(&ctx.job.uid).await?;
+        let checkpoint = target.writable()?.checkpoint(&ctx.job.uid).await?;
         let checkpoint = checkpoint.unwrap_or_else(|| Checkpoint {
             position: drain.from.position.clone(),
             ..Checkpoint::default()
@@ -32,7 +32,7 @@ pub(crate) async fn run(ctx: &TaskContext, drain: DrainTask) -> Result<TaskResul
         late_writes::ensure_no_late_writes(ctx, &drain.from, &checkpoint).await?;
         return Ok(TaskResult::Followed(Box::new(checkpoint)));
     }
-    let end = source.followable()?.log_end().await?.order;
+    let end = source.change_log()?.log_end().await?.order;
     let from = drain.from.position.clone();
     let order = |checkpoint: &Option<Checkpoint>| {
         checkpoint
@@ -40,14 +40,18 @@ pub(crate) async fn run(ctx: &TaskContext, drain: DrainTask) -> Result<TaskResul
             .map_or(from.order, |checkpoint| checkpoint.position.order)
     };
     let checkpoint = loop {
-        let checkpoint = target.writable()?.follow_mark(&ctx.job.uid).await?;
+        let checkpoint = target.writable()?.checkpoint(&ctx.job.uid).await?;
         if order(&checkpoint) >= end {
             break checkpoint;
         }
         sleep(POLL_INTERVAL).await;
     };
     let checkpoint = if drain.seal {
-        source.followable()?.ensure_not_superseded().await?;
+        source
+            .change_log()?
+            .continuity()
+            .ensure_not_superseded()
+            .await?;
         cdc::take_fence(ctx).await?
     } else {
         Box::pin(large_objects::copy_unplanned(ctx)).await?;

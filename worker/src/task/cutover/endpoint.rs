@@ -82,7 +82,7 @@ pub(super) async fn hook_call(
     if is_host_list(&endpoint.url)
         && let Ok(connector) = open(ctx)
     {
-        let _ = connector.machine().await;
+        let _ = connector.monitor().host_info().await;
     }
     let spec = &ctx.job.spec;
     HookCall {
@@ -178,7 +178,7 @@ impl CutoverEndpoint {
         if !self.work.stop.is_triggers() {
             return Ok(());
         }
-        let guard = self.connector.guardable()?;
+        let guard = self.connector.write_blocker()?;
         guard.still_guarded(&self.work).await
     }
 
@@ -191,7 +191,7 @@ impl CutoverEndpoint {
         closed: bool,
     ) -> Result<Duration> {
         if self.work.stop.is_triggers() {
-            let guard = self.connector.guardable()?;
+            let guard = self.connector.write_blocker()?;
             return guard.install(&self.work, closed).await;
         }
         if closed {
@@ -207,7 +207,7 @@ impl CutoverEndpoint {
         }
         self.call_write_block_hook(ctx, step, HookKind::Close)
             .await?;
-        self.connector.guardable()?.close(&self.work).await
+        self.connector.write_blocker()?.close(&self.work).await
     }
 
     /// Calls the user's hook that blocks or unblocks writes, if one is configured and this side is
@@ -283,7 +283,7 @@ impl CutoverEndpoint {
             tables,
             ..self.work.clone()
         };
-        let found = self.connector.guardable()?.others(&all).await;
+        let found = self.connector.write_blocker()?.external_writes(&all).await;
         Ok(found.unwrap_or_else(|error| ExternalWrites::Unknown(error.failure.what)))
     }
 
@@ -295,8 +295,8 @@ impl CutoverEndpoint {
         if leaves_to_primary(ctx, self.side) {
             return Ok(Vec::new());
         }
-        let blocker = self.connector.guardable()?;
-        Ok(blocker.findings(&self.work, role).await)
+        let blocker = self.connector.write_blocker()?;
+        Ok(blocker.run_prechecks(&self.work, role).await)
     }
 }
 
@@ -316,7 +316,10 @@ pub(super) async fn extend_write_block(
         return Ok(());
     }
     old.work.tables.extend(tables);
-    old.connector.guardable()?.arm(&old.work, is_enabled).await
+    old.connector
+        .write_blocker()?
+        .arm(&old.work, is_enabled)
+        .await
 }
 
 /// Installs the write-blocking triggers on the tables that reverse replication has just reloaded.
@@ -350,7 +353,7 @@ pub(crate) async fn block_reloaded_tables(
     };
     let target = ctx.target()?;
     // Reuse the token of the last cutover, so that the next one can still change the write block.
-    let token = target.guardable()?.fencing_token(&work).await?;
+    let token = target.write_blocker()?.fencing_token(&work).await?;
     work.turn = token.ok_or_else(|| work.unguarded())?;
-    target.guardable()?.arm(&work, true).await
+    target.write_blocker()?.arm(&work, true).await
 }

@@ -116,11 +116,11 @@ async fn execute_step(ctx: &TaskContext, step: CutoverTask) -> Result<TaskResult
         CutoverOperation::Disarm { side } => Box::pin(disarm(ctx, &step, side)).await?,
         CutoverOperation::Lift { side } => {
             let end = CutoverEndpoint::open(ctx, &step, side)?;
-            let guard = end.connector.guardable()?;
+            let guard = end.connector.write_blocker()?;
             if let Err(error) = Box::pin(catch_up_sequences(ctx, &step, &end)).await {
                 tracing::warn!(lease = %ctx.lease, %error, "cannot copy the active side's sequence values; sequences only advance past the existing rows");
             }
-            guard.raise(&end.work, &[]).await?;
+            guard.raise_counters(&end.work, &[]).await?;
             guard.disarm(&end.work).await?;
             end.call_write_block_hook(ctx, &step, HookKind::Open)
                 .await?;
@@ -133,7 +133,7 @@ async fn execute_step(ctx: &TaskContext, step: CutoverTask) -> Result<TaskResult
 async fn open(ctx: &TaskContext, step: &CutoverTask, side: Side) -> Result<TaskResult> {
     let end = CutoverEndpoint::open(ctx, step, side)?;
     recovery::ensure_not_abandoned(&*end.connector, &end.work).await?;
-    end.connector.guardable()?.open(&end.work).await?;
+    end.connector.write_blocker()?.open(&end.work).await?;
     active_side_record::follow_manual_block(step, &end, true).await;
     end.call_write_block_hook(ctx, step, HookKind::Open).await?;
     Ok(create_objects::confirm_scheduled_jobs(ctx.plan()?, &*end.connector).await)
@@ -144,7 +144,7 @@ async fn open(ctx: &TaskContext, step: &CutoverTask, side: Side) -> Result<TaskR
 /// added, and refreshes the views of the tables that it has synced.
 async fn disarm(ctx: &TaskContext, step: &CutoverTask, side: Side) -> Result<TaskResult> {
     let end = CutoverEndpoint::open(ctx, step, side)?;
-    let guard = end.connector.guardable()?;
+    let guard = end.connector.write_blocker()?;
     if step.is_first {
         return guard.disarm(&end.work).await.map(|()| TaskResult::Done);
     }
@@ -220,7 +220,7 @@ async fn install_blocks(ctx: &TaskContext, step: &CutoverTask) -> Result<Install
     new.install_write_block(ctx, step, true).await?;
     // This also clears the mark of an abandoned attempt.
     new.connector
-        .guardable()?
+        .write_blocker()?
         .raise_fencing_token(&new.work)
         .await?;
     add_keys(ctx, step, false).await?;
@@ -233,7 +233,12 @@ async fn install_blocks(ctx: &TaskContext, step: &CutoverTask) -> Result<Install
         tracing::info!(lease = %ctx.lease, %error, "cannot synchronize sequence values in advance; this will be done while writes are blocked");
         // No check can tell whether every server allows this, and a refusal must not cost a write stop.
         let plan = plan_without_dropped(ctx, step)?;
-        if let Ok(numbers) = old.connector.guardable()?.numbers(&old.work).await {
+        if let Ok(numbers) = old
+            .connector
+            .write_blocker()?
+            .counter_values(&old.work)
+            .await
+        {
             require_values_fit(&plan, step.to, &numbers).map_err(Error::refused)?;
         }
         Box::pin(named_sequences::advance(ctx, &plan, step.to)).await?;
@@ -255,15 +260,19 @@ async fn sync_sequences(
     old: &CutoverEndpoint,
     new: &CutoverEndpoint,
 ) -> Result<()> {
-    let numbers = old.connector.guardable()?.numbers(&old.work).await?;
+    let numbers = old
+        .connector
+        .write_blocker()?
+        .counter_values(&old.work)
+        .await?;
     let (plan, guard) = (
         &plan_without_dropped(ctx, step)?,
-        new.connector.guardable()?,
+        new.connector.write_blocker()?,
     );
     require_values_fit(plan, new.side, &numbers).map_err(Error::refused)?;
     let numbers = map_sequence_values(plan, new.side, numbers);
     let raising = if plan.source.engine != plan.target.engine {
-        guard.raise(&new.work, &numbers)
+        guard.raise_counters(&new.work, &numbers)
     } else if step.mirrored && schema_check::is_same_dialect(plan) {
         guard.reset_counters(&new.work, &numbers)
     } else {
@@ -288,7 +297,10 @@ async fn catch_up_sequences(
         return Ok(());
     }
     let active = CutoverEndpoint::open(ctx, step, inactive.side.other())?;
-    let reading = active.connector.guardable()?.numbers(&active.work);
+    let reading = active
+        .connector
+        .write_blocker()?
+        .counter_values(&active.work);
     let Ok(numbers) = tokio::time::timeout(ACTIVE_SIDE_WAIT, reading).await else {
         return Err(Error::transient(
             Code::SourceFailed,
@@ -299,8 +311,8 @@ async fn catch_up_sequences(
     let numbers = map_sequence_values(&plan, inactive.side, numbers?);
     inactive
         .connector
-        .guardable()?
-        .raise(&inactive.work, &numbers)
+        .write_blocker()?
+        .raise_counters(&inactive.work, &numbers)
         .await?;
     Box::pin(named_sequences::advance(ctx, &plan, inactive.side)).await
 }
@@ -348,7 +360,7 @@ async fn finalize_new_side(ctx: &TaskContext, step: &CutoverTask) -> Result<Task
         Box::pin(comment_on_postponed_keys(ctx)).await?;
     }
     fault_injection::point(Fault::CutoverSettleMidway).await?;
-    match new.connector.followable()?.resumable_end().await {
+    match new.connector.change_log()?.resumable_end().await {
         // Only reverse replication needs the new side to have a change log.
         Err(error)
             if matches!(error.failure.code, Code::LogLost | Code::LogUnusable)

@@ -13,7 +13,8 @@ pub(crate) async fn require_write_block(ctx: &TaskContext) -> Result<()> {
         return Ok(());
     };
     let target = ctx.target()?;
-    let WriteBlockListing::Known(blocks) = target.guardable()?.gates(Role::Target).await? else {
+    let WriteBlockListing::Known(blocks) = target.write_blocker()?.gates(Role::Target).await?
+    else {
         return Ok(());
     };
     if blocks.iter().any(|it| it.job == owner.0 && !it.is_open) {

@@ -25,7 +25,7 @@ pub(crate) async fn ensure_no_late_writes(
     checkpoint: &Checkpoint,
 ) -> Result<()> {
     let source = ctx.source()?;
-    let log = source.followable()?;
+    let log = source.change_log()?;
     let end = log.log_end().await?.order;
     if end <= checkpoint.position.order {
         return Ok(());
@@ -131,8 +131,10 @@ impl LateChanges {
             let (source, target) = (ctx.source()?, ctx.target()?);
             let from = ReadRequest::whole_source(table).matching(Some(from.sql(None)));
             let to = ReadRequest::target(table).matching(Some(to.sql(None)));
-            let (at_source, at_target) =
-                tokio::try_join!(source.count_rows(from), target.count_rows(to))?;
+            let (at_source, at_target) = tokio::try_join!(
+                source.queries().count_rows(from),
+                target.queries().count_rows(to)
+            )?;
             if at_source != at_target {
                 return Err(late_write_error(&table.source.full_name()));
             }

@@ -27,7 +27,10 @@ pub(super) async fn run(ctx: &TaskContext, step: &CutoverTask) -> Result<Plan> {
     measurement.old_side = median_response_times(&old).await?;
     measurement.new_side = median_response_times(&new).await?;
     let started = Instant::now();
-    old.connector.guardable()?.numbers(&old.work).await?;
+    old.connector
+        .write_blocker()?
+        .counter_values(&old.work)
+        .await?;
     measurement.sequences_ms = started.elapsed().as_millis() as u64;
     if ctx.job.spec.mirrors_schema() {
         let started = Instant::now();
@@ -57,7 +60,7 @@ async fn median_response_times(side: &CutoverEndpoint) -> Result<ResponseTimes> 
         let started = Instant::now();
         let round_trip = side
             .connector
-            .guardable()?
+            .write_blocker()?
             .time_round_trip(&side.work)
             .await?;
         sessions.push(started.elapsed().saturating_sub(round_trip));

@@ -98,7 +98,7 @@ fn detects_new_tables(step: &CutoverTask) -> bool {
 
 /// Fails if another job has since moved some of the job's rows away from the active side.
 async fn check_later_moves(old: &CutoverEndpoint) -> Result<Option<Check>> {
-    let (blocker, name, end) = (old.connector.guardable()?, "moved-again", old.work.end);
+    let (blocker, name, end) = (old.connector.write_blocker()?, "moved-again", old.work.end);
     let WriteBlockListing::Known(mut blocks) = blocker.gates(Role::Source).await? else {
         return Ok(None);
     };
@@ -142,8 +142,16 @@ async fn check_other_tenants(
         ));
     }
     if needs_reverse(ctx, step) && old.scope.is_shared() {
-        let at_old = old.connector.guardable()?.key_generators(&old.work).await?;
-        let at_new = new.connector.guardable()?.key_generators(&new.work).await?;
+        let at_old = old
+            .connector
+            .write_blocker()?
+            .key_generators(&old.work)
+            .await?;
+        let at_new = new
+            .connector
+            .write_blocker()?
+            .key_generators(&new.work)
+            .await?;
         checks.push(key_generators::check_generated_keys(
             &plan, step.to, &old.scope, &at_old, &at_new,
         ));
@@ -271,7 +279,8 @@ async fn check_same_columns(
         return Ok(None);
     }
     let (at_old, at_new) = (old.connector.writable()?, new.connector.writable()?);
-    let (at_old, at_new) = tokio::try_join!(at_old.definitions(), at_new.definitions())?;
+    let (at_old, at_new) =
+        tokio::try_join!(at_old.schema().definitions(), at_new.schema().definitions())?;
     let (at_old, at_new) = (TableIndex::new(&at_old), TableIndex::new(&at_new));
     let differ = |a: &Column, b: &Column| {
         a.nullable != b.nullable || (a.native_type != b.native_type && a.canonical != b.canonical)
@@ -352,7 +361,7 @@ pub(super) async fn find_target_only_columns(
             .iter()
             .any(|column| column.name.eq_ignore_ascii_case(name))
     };
-    let existing = by_place(new.connector.writable()?.definitions().await?);
+    let existing = by_place(new.connector.writable()?.schema().definitions().await?);
     let mut extra = Vec::new();
     for (source, planned) in old.work.tables.iter().zip(&new.work.tables) {
         let columns = existing
@@ -368,7 +377,7 @@ pub(super) async fn find_target_only_columns(
     }
     if !extra.is_empty() {
         // Both sides may have gained a column since planning.
-        let current = by_place(old.connector.writable()?.definitions().await?);
+        let current = by_place(old.connector.writable()?.schema().definitions().await?);
         extra.retain(|(source, column)| {
             current
                 .get(source)
@@ -449,7 +458,7 @@ pub(crate) async fn unreplicated_children(
     let via_root = plan.source.engine != plan.target.engine;
     let mut children = old
         .connector
-        .guardable()?
+        .write_blocker()?
         .unlisted_children(&old.work)
         .await?;
     children.retain(|child| {

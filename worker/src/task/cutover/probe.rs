@@ -33,7 +33,7 @@ pub(super) async fn check(
     };
     let login = async {
         let connector = connector::open(&endpoint, &ctx.shared.secrets)?;
-        connector.machine().await
+        connector.monitor().host_info().await
     };
     let error = match login.await {
         Ok(_) => {

@@ -27,7 +27,7 @@ pub(super) async fn ensure_not_abandoned(
     connector: &dyn Connector,
     work: &WriteBlockRequest,
 ) -> Result<()> {
-    let token = connector.guardable()?.fencing_token(work).await?;
+    let token = connector.write_blocker()?.fencing_token(work).await?;
     if token.is_none_or(|token| token & ABANDONED_EPOCH != ABANDONED_EPOCH) {
         return Ok(());
     }
@@ -62,7 +62,7 @@ impl BlockedSide {
             Side::Target => (&spec.target, Role::Target),
         };
         let connector = connector::open(endpoint, secrets)?;
-        let blocks = match connector.guardable()?.gates(role).await? {
+        let blocks = match connector.write_blocker()?.gates(role).await? {
             WriteBlockListing::Known(blocks) => blocks,
             WriteBlockListing::Unknown(failure) => return Err(Error::refused(failure)),
         };
@@ -89,7 +89,7 @@ impl BlockedSide {
             current: LeaseCheck::always(),
         });
         if let Some(work) = &mut block {
-            let token = connector.guardable()?.fencing_token(work).await?;
+            let token = connector.write_blocker()?.fencing_token(work).await?;
             work.turn = token.ok_or_else(|| work.unguarded())?;
         }
         Ok(BlockedSide { connector, block })
@@ -100,12 +100,15 @@ impl BlockedSide {
             return Ok(());
         };
         work.turn |= ABANDONED_EPOCH;
-        self.connector.guardable()?.raise_fencing_token(&work).await
+        self.connector
+            .write_blocker()?
+            .raise_fencing_token(&work)
+            .await
     }
 
     async fn open(&self) -> Result<()> {
         match &self.block {
-            Some(work) => self.connector.guardable()?.open(work).await,
+            Some(work) => self.connector.write_blocker()?.open(work).await,
             None => Ok(()),
         }
     }

@@ -27,7 +27,10 @@ pub(super) async fn list(ctx: &TaskContext, plan: &Plan, side: Side) -> Result<V
         Side::Target => (ctx.target()?, Role::Target),
     };
     let tables = write_block_request(ctx, plan.tables.clone(), side).tables;
-    database.guardable()?.shard_sequences(role, &tables).await
+    database
+        .write_blocker()?
+        .shard_sequences(role, &tables)
+        .await
 }
 
 /// Confines the sequences of `side` to the series of that shard, if it is the target of a split.
@@ -54,7 +57,7 @@ pub(super) async fn interleave(ctx: &TaskContext, plan: &Plan, side: Side) -> Re
     }
     let (target, work) = (ctx.target()?, write_block_request(ctx, Vec::new(), side));
     target
-        .guardable()?
+        .write_blocker()?
         .interleave_sequences(&work, &changes)
         .await
 }
@@ -110,12 +113,12 @@ async fn describe_shard(ctx: &TaskContext, series: Option<KeySeries>) -> Result<
 
 async fn describe_collisions(ctx: &TaskContext, series: KeySeries) -> Result<Option<String>> {
     let (plan, shard) = (ctx.plan()?, ctx.source()?);
-    let actual = shard.guardable()?.auto_increment_series().await?;
+    let actual = shard.write_blocker()?.auto_increment_series().await?;
     if actual.is_some_and(|it| it != (series.offset, series.shards))
         && !plan.source.engine.facts().is_file
         && let Some(map) = plan.shard_map().filter(|it| !it.ignore_auto_increment)
     {
-        let tables = shard.writable()?.definitions().await?;
+        let tables = shard.writable()?.schema().definitions().await?;
         if let Some(warning) = describe_shard_counters(map, series, &tables) {
             return Ok(Some(warning));
         }
@@ -137,7 +140,7 @@ async fn describe_sequences(ctx: &TaskContext, series: KeySeries) -> Result<Opti
     let names = Vec::from_iter(changes.iter().map(|it| it.sequence.name.to_string()));
     let (shard, mut scripts) = (ctx.source()?, Vec::new());
     for change in changes.iter().take(SCRIPTS_MAX) {
-        scripts.push(shard.guardable()?.interleave_script(change));
+        scripts.push(shard.write_blocker()?.interleave_script(change));
     }
     let warning = format!(
         "other shards can generate the same values from these sequences: {}; advance them past the \

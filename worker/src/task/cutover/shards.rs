@@ -26,7 +26,7 @@ use crate::stored_tables::mapped_definitions;
 /// Fails if the auto-increment columns of a split's target could generate the keys of another shard.
 pub(crate) async fn check_counters(target: &dyn Connector, plan: &Plan) -> Option<Check> {
     let series = plan.strategy.group.as_ref()?.key_series()?;
-    match target.guardable().ok()?.auto_increment_series().await {
+    match target.write_blocker().ok()?.auto_increment_series().await {
         Ok(actual) => check_shard_counters(plan, series, actual?),
         Err(error) => Some(check_not_run("shard-counters", CheckScope::Target, error)),
     }
@@ -99,7 +99,7 @@ async fn read_generators(
     source: &dyn Connector,
     work: &WriteBlockRequest,
 ) -> Result<ShardGenerators> {
-    let source = source.guardable()?;
+    let source = source.write_blocker()?;
     Ok(ShardGenerators {
         columns: source.key_generators(work).await?,
         sequences: source.shard_sequences(Role::Source, &work.tables).await?,
@@ -134,7 +134,10 @@ pub(crate) async fn continue_merged_sequences(
     }
     ctx.lease_check().still_ours().await?;
     let target = ctx.target()?;
-    target.advance_sequences(Role::Target, &advances).await
+    target
+        .server_objects()
+        .advance_sequences(Role::Target, &advances)
+        .await
 }
 
 /// Compares a shard's reference tables with the primary's, which the source receives. Until writes
@@ -165,7 +168,7 @@ pub(super) async fn compare_reference_tables(
     )?;
     // The tables may have been altered since the cutover.
     let own = ctx.target()?;
-    let mut tables = own.writable()?.definitions().await?;
+    let mut tables = own.writable()?.schema().definitions().await?;
     tables.extend(mapped_definitions(&*own, &ctx.job.spec).await?);
     let tables = Vec::from_iter(
         tables

@@ -282,12 +282,17 @@ impl Comparison {
             return Ok(());
         }
         (at_old.tables, at_new.tables) = (originals, copies);
-        let mut numbers = self.old.connector.guardable()?.numbers(&at_old).await?;
+        let mut numbers = self
+            .old
+            .connector
+            .write_blocker()?
+            .counter_values(&at_old)
+            .await?;
         numbers.retain(|it| it.table.is_some());
         self.new
             .connector
-            .guardable()?
-            .raise(&at_new, &numbers)
+            .write_blocker()?
+            .raise_counters(&at_new, &numbers)
             .await
     }
 }

@@ -132,7 +132,7 @@ async fn parent_context(
     let parent = contexts
         .get(id, &reload.uid, current.revision, &whole)
         .await?;
-    let checkpoint = target.writable()?.follow_mark(&reload.uid).await?;
+    let checkpoint = target.writable()?.checkpoint(&reload.uid).await?;
     let job = Arc::new(parent.with_altered(&checkpoint.unwrap_or_default().altered));
     Ok((TaskContext { job, ..ctx.clone() }, current.suspended_tables))
 }

@@ -281,7 +281,7 @@ async fn find_obstacles(
     if creates_keys(spec) && !(engine.facts().is_file && at_target.tables.is_empty()) {
         let names = BTreeSet::from_iter(external.iter().map(|(_, key)| on_target(key)));
         let names = Vec::from_iter(names);
-        let found = target.writable()?.parent_tables(&names).await?;
+        let found = target.writable()?.schema().parent_tables(&names).await?;
         parents.extend(names.into_iter().zip(found));
     }
     let existing = match spec.purpose {

@@ -29,7 +29,7 @@ pub(crate) const LATE_CHECK: &str = "new-omissions";
 const TABLE_CONFIRMATIONS: u32 = 8;
 
 /// Accounts for everything in the source's catalogs. `seen` and `left_out` are the result of
-/// [`Connector::inspect_source`].
+/// [`CatalogReader::inspect_source`].
 pub(crate) async fn take(
     source: &dyn Connector,
     spec: &JobSpec,

@@ -41,7 +41,7 @@ async fn with_heap_layout(
     if spec.purpose.is_migration()
         && spec.copies()
         && table.schema.bytes_estimate >= spec.split_bytes_min
-        && let Some(heap) = source.heap_layout(&table).await?
+        && let Some(heap) = source.queries().heap_layout(&table).await?
         && !needs_own_snapshot(source, &table.schema, spec).await?
     {
         table.key.heap = Some(heap);
@@ -58,7 +58,7 @@ async fn needs_own_snapshot(
 ) -> Result<bool> {
     let may_lack_key = table.change_key().is_empty() || spec.rule_of(table).is_some();
     // CDC from a standby requires a publication.
-    Ok(may_lack_key && spec.publication.is_some() && !source.signs().await?.upstream.is_empty())
+    Ok(may_lack_key && spec.publication.is_some() && !source.identity().await?.upstream.is_empty())
 }
 
 pub(crate) async fn sample_tables(
@@ -76,6 +76,7 @@ pub(crate) async fn sample_tables(
     };
     if !skips_sampling(spec) {
         source
+            .queries()
             .correct_size_estimates(&mut tables, spec.split_bytes_min)
             .await?;
     }
@@ -90,7 +91,7 @@ pub(crate) async fn sample_tables(
                     key: KeySample::default(),
                 },
                 buckets if matches!(spec.follow, FollowMode::Live | FollowMode::PointInTime) => {
-                    source.sample_living(table, buckets).await?
+                    source.sample_busy(table, buckets).await?
                 }
                 buckets => source.sample(table, buckets).await?,
             };

@@ -14,7 +14,7 @@ use crate::runtime::work_unit_context::TaskContext;
 /// Fails unless the server at the source's address may be the source of a resync.
 pub(crate) async fn check_source(ctx: &TaskContext, origin: &SourceOrigin) -> Result<()> {
     let (spec, source) = (&ctx.job.spec, ctx.source()?);
-    let Some(reason) = origin.refusal(source.followable()?.lineage(origin).await?) else {
+    let Some(reason) = origin.refusal(source.change_log()?.lineage(origin).await?) else {
         return Ok(());
     };
     let what = format!(

@@ -49,7 +49,11 @@ pub(super) async fn review(
     let planned = objects.iter().filter(|object| spec.selects_object(object));
     let planned = Vec::from_iter(planned.map(|object| on_target(spec, object)));
     if spec.creates_objects() {
-        obstacles = target.writable()?.object_obstacles(spec, &planned).await?;
+        obstacles = target
+            .writable()?
+            .schema()
+            .object_obstacles(spec, &planned)
+            .await?;
     }
     items.extend(omit_refused(spec, objects, &obstacles));
     if planned.iter().any(SchemaObject::has_secret) {
@@ -145,7 +149,7 @@ async fn omitted_secrets(
 ) -> Result<Vec<Item>> {
     let mut known = BTreeMap::new();
     let (reason, why) = if spec.copies_secrets() {
-        known = source.object_secrets().await?;
+        known = source.server_objects().object_secrets().await?;
         (
             Reason::MissingPrivilege,
             "the source's account may not read them",

@@ -261,7 +261,7 @@ async fn check_placement(
             .source_predicate(plan.source.engine)
             .map(|own| format!("NOT {}", own.sql(None)));
         let request = ReadRequest::whole_source(&table).matching(others);
-        if let Some(rows @ 1..) = source.count_rows(request).await? {
+        if let Some(rows @ 1..) = source.queries().count_rows(request).await? {
             misplaced.push(format!(
                 "{} ({})",
                 table.source.full_name(),

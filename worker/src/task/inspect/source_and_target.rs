@@ -130,7 +130,11 @@ async fn inspect_and_check(
     ))
     .await?;
     if spec.reverse.is_some() {
-        source.followable()?.identify(&seen.tables).await?;
+        source
+            .change_log()?
+            .publications()
+            .enable_full_row_logging(&seen.tables)
+            .await?;
     }
     let base = Box::pin(parent_validation::read_base_tables(
         spec,
@@ -462,7 +466,7 @@ impl InspectedPair {
         Ok(checks)
     }
 
-    /// Runs the preflight checks that scan source rows. See [`Connector::check_rows`].
+    /// Runs the preflight checks that scan source rows. See [`RowQueries::check_rows`].
     pub(crate) async fn check_rows(&self, source: &dyn Connector) -> Vec<Check> {
         let to = self.target.engine;
         preflight::lock_waits::check_rows(source, &self.tables, to).await
@@ -517,15 +521,15 @@ impl InspectedPair {
                     failure.fix("raise max_replication_slots and max_wal_senders"),
                 ))
             }
-            _ => Some(match source.followable() {
-                Ok(log) => log.log_facts(&self.tables, spec).await?,
+            _ => Some(match source.change_log() {
+                Ok(log) => log.availability(&self.tables, spec).await?,
                 Err(error) => CdcAvailability::Unusable(error.failure),
             }),
         };
         // During continuous CDC, the source may add its first cascade.
         let omits_cascades = log == Some(CdcAvailability::Usable)
             && (self.keys.cascaded.is_some() || spec.follow == FollowMode::Live)
-            && !source.followable()?.logs_cascades().await?;
+            && !source.change_log()?.logs_cascades().await?;
         let facts = &self.at_source.facts;
         // A chain defers such tables, provided that a restore can tell from the server's version.
         let is_deferrable =

@@ -85,7 +85,7 @@ async fn check(
         return Ok(());
     }
     let target = ctx.target()?;
-    let mut blocks = match target.guardable()?.covering_gates(Role::Target).await? {
+    let mut blocks = match target.write_blocker()?.covering_gates(Role::Target).await? {
         WriteBlockListing::Known(blocks) => blocks,
         // Sterna 0.2 did not require the privilege.
         _ if !ctx.plan()?.strategy.gates_every_harm => return Ok(()),

@@ -261,7 +261,10 @@ async fn advance(
     if advances.is_empty() {
         return Ok(());
     }
-    target.advance_sequences(Role::Target, &advances).await
+    target
+        .server_objects()
+        .advance_sequences(Role::Target, &advances)
+        .await
 }
 
 /// Returns whether the job verifies a whole copy whose counters must be final. A CDC job sets them only
@@ -376,7 +379,11 @@ async fn next_values(
 
 /// Returns the sequences that the account can read.
 async fn read_sequences(database: &dyn Connector, role: Role) -> Result<SequenceStates> {
-    let listed = database.sequences(role, false).await?.into_iter();
+    let listed = database
+        .server_objects()
+        .sequences(role, false)
+        .await?
+        .into_iter();
     let names = Vec::from_iter(
         listed
             .filter(|sequence| sequence.can_read)
@@ -385,7 +392,10 @@ async fn read_sequences(database: &dyn Connector, role: Role) -> Result<Sequence
     if names.is_empty() {
         return Ok(SequenceStates::new());
     }
-    let states = database.sequence_states(role, &names).await?;
+    let states = database
+        .server_objects()
+        .sequence_states(role, &names)
+        .await?;
     let states = names.into_iter().zip(states);
     Ok(states
         .filter_map(|(name, state)| Some((name, state?)))

@@ -234,7 +234,7 @@ pub(super) async fn create(
     }
     table_ddl::run(ctx, kind, tables.clone(), Vec::new()).await?;
     let target = ctx.target()?;
-    let query = target.writable()?.broken_keys(&tables);
+    let query = target.writable()?.schema().broken_keys(&tables);
     let broken = ctx.meter.timed(WaitOn::Target, query).await?;
     let mut results = Vec::new();
     for (mut items, broken) in omitted.into_iter().zip(broken) {

@@ -132,7 +132,7 @@ async fn create_planned_objects(ctx: &TaskContext) -> Result<TaskResult> {
 
 async fn refresh(ctx: &TaskContext, objects: &mut Vec<SchemaObject>) -> Result<()> {
     let source = ctx.source()?;
-    let refreshing = source.refresh(objects, &ctx.job.spec);
+    let refreshing = source.refresh_objects(objects, &ctx.job.spec);
     ctx.meter.timed(WaitOn::Source, refreshing).await
 }
 
@@ -173,6 +173,7 @@ pub(crate) async fn start_scheduled_jobs(ctx: &TaskContext) -> Result<Option<Ite
     let starts = is_released_live_job || spec.starts_scheduled_jobs(current.has_excluded_tables);
     let paused = ctx
         .target()?
+        .server_objects()
         .start_scheduled_jobs(&plan.objects, !starts)
         .await?;
     let note = format!(
@@ -211,7 +212,10 @@ fn may_have_scheduled_jobs(plan: &Plan) -> bool {
 /// Returns a warning if opening a side has left jobs paused. An error would keep the clients waiting.
 pub(crate) async fn confirm_scheduled_jobs(plan: &Plan, side: &dyn Connector) -> TaskResult {
     if may_have_scheduled_jobs(plan)
-        && let Err(Error { failure, .. }) = side.start_scheduled_jobs(&plan.objects, false).await
+        && let Err(Error { failure, .. }) = side
+            .server_objects()
+            .start_scheduled_jobs(&plan.objects, false)
+            .await
     {
         let check = Check::warning("jobs-paused", CheckScope::Both, failure.code, failure.what)
             .means("scheduled jobs may run on neither side: start them on the active side");

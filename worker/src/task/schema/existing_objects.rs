@@ -144,7 +144,10 @@ async fn refresh(ctx: &TaskContext, request: ViewRefresh) -> Result<Vec<Item>> {
     };
     match ctx
         .meter
-        .timed(WaitOn::Target, database.refresh_views(request))
+        .timed(
+            WaitOn::Target,
+            database.server_objects().refresh_views(request),
+        )
         .await
     {
         Err(error) if error.class == ErrorClass::Permanent => {

@@ -29,7 +29,7 @@ struct Listing<'a> {
 
 impl<'a> Listing<'a> {
     async fn read(database: &'a dyn Connector, role: Role) -> Result<Listing<'a>> {
-        let sequences = database.sequences(role, false).await?;
+        let sequences = database.server_objects().sequences(role, false).await?;
         Ok(Listing {
             database,
             role,
@@ -41,7 +41,10 @@ impl<'a> Listing<'a> {
         if names.is_empty() {
             return Ok(Vec::new());
         }
-        self.database.sequence_states(self.role, &names).await
+        self.database
+            .server_objects()
+            .sequence_states(self.role, &names)
+            .await
     }
 }
 
@@ -83,7 +86,13 @@ pub(crate) async fn advance(ctx: &TaskContext, plan: &Plan, side: Side) -> Resul
     } else {
         (&source, Role::Source)
     };
-    if ctx.job.spec.sequences.is_empty() && database.sequences(role, false).await?.is_empty() {
+    if ctx.job.spec.sequences.is_empty()
+        && database
+            .server_objects()
+            .sequences(role, false)
+            .await?
+            .is_empty()
+    {
         return Ok(());
     }
     let (own, _, advances) = find_advances((&*source, &*target), plan, &ctx.job.spec, side).await?;
@@ -91,7 +100,10 @@ pub(crate) async fn advance(ctx: &TaskContext, plan: &Plan, side: Side) -> Resul
         return Ok(());
     }
     ctx.lease_check().still_ours().await?;
-    own.database.advance_sequences(own.role, &advances).await
+    own.database
+        .server_objects()
+        .advance_sequences(own.role, &advances)
+        .await
 }
 
 /// Checks that the job's ties can be honored on `side`, and that sequences can follow their namesakes.
@@ -162,11 +174,17 @@ async fn find_idle((source, target): Databases<'_>, spec: &JobSpec) -> Result<Ve
     {
         return Ok(Vec::new());
     }
-    let at_target = target.sequences(Role::Target, true).await?;
+    let at_target = target
+        .server_objects()
+        .sequences(Role::Target, true)
+        .await?;
     if at_target.iter().all(|it| it.is_linked) {
         return Ok(Vec::new());
     }
-    let at_source = source.sequences(Role::Source, false).await?;
+    let at_source = source
+        .server_objects()
+        .sequences(Role::Source, false)
+        .await?;
     Ok(named_sequences::idle_sequences(
         spec, &at_source, &at_target,
     ))

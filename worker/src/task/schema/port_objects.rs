@@ -23,7 +23,7 @@ pub(crate) const KEPT: &str = "the target's own definition is kept";
 pub(crate) async fn open_editor(ctx: &TaskContext) -> Result<Box<dyn ObjectEditor>> {
     let mut work = ctx.ddl_request(TaskKind::Objects, Vec::new(), Vec::new())?;
     work.spec = work.spec.reading(&ctx.plan()?.source);
-    ctx.target()?.writable()?.object_editor(work).await
+    ctx.target()?.writable()?.schema().object_editor(work).await
 }
 
 /// Describes a server's error in one line that starts with `context`.

@@ -39,7 +39,7 @@ pub(crate) async fn run(ctx: &TaskContext, table: TableNo) -> Result<TaskResult>
         return stays("a table with this name exists on the source again");
     }
     let table_ref = planned.place();
-    let query = source.confirm_gone(&table_ref);
+    let query = source.privileges().confirm_gone(&table_ref);
     match ctx.meter.timed(WaitOn::Source, query).await {
         Err(error) if error.class == ErrorClass::Permanent => return stays(&error.failure.what),
         confirmed => confirmed?,
@@ -91,6 +91,6 @@ pub(crate) async fn unlink_old_copies(
         return Ok(());
     }
     let work = ctx.ddl_request(TaskKind::Objects, Vec::new(), Vec::new())?;
-    let mut editor = target.writable()?.object_editor(work).await?;
+    let mut editor = target.writable()?.schema().object_editor(work).await?;
     editor.unlink_tables(&obsolete, &current).await
 }

@@ -40,7 +40,7 @@ async fn add_secrets(ctx: &TaskContext, objects: &mut [SchemaObject]) -> Result<
     if !objects.iter().any(has_placeholder) {
         return Ok(());
     }
-    let secrets = ctx.source()?.object_secrets().await?;
+    let secrets = ctx.source()?.server_objects().object_secrets().await?;
     // Titles and statements may name a schema that the job renames.
     let secrets = secrets.into_iter().map(|(title, sql)| SchemaObject {
         kind: String::new(),
@@ -169,6 +169,7 @@ async fn read_privileges(ctx: &TaskContext, work: &DdlRequest) -> Result<AccessL
     if !has_routines
         && ctx
             .target()?
+            .privileges()
             .automatic_grantees(Role::Target)
             .await?
             .is_empty()

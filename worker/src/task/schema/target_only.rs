@@ -18,7 +18,7 @@ pub(super) async fn keep(ctx: &TaskContext, kind: &TaskKind, tables: &[TablePlan
     let parent = contexts
         .get(reload.of, &reload.uid, 0, &PlanScope::Whole)
         .await?;
-    let checkpoint = target.writable()?.follow_mark(&reload.uid).await?;
+    let checkpoint = target.writable()?.checkpoint(&reload.uid).await?;
     let altered = checkpoint.unwrap_or_default().altered;
     let Some(plan) = parent.with_altered(&altered).plan else {
         return Ok(());
@@ -27,6 +27,9 @@ pub(super) async fn keep(ctx: &TaskContext, kind: &TaskKind, tables: &[TablePlan
     for table in &mut work.tables {
         plan.add_retired_items(&parent.spec, &altered, table);
     }
-    let keeping = target.writable()?.keep_target_only(work, &plan.tables);
+    let keeping = target
+        .writable()?
+        .schema()
+        .keep_target_only(work, &plan.tables);
     ctx.meter.timed(WaitOn::Target, keeping).await
 }

@@ -40,7 +40,10 @@ pub(crate) async fn target_horizon(
     is_source_busy: bool,
 ) -> Result<Option<WriteCounters>> {
     let (source, target, table) = (ctx.source()?, ctx.target()?, ctx.table(no)?);
-    let (Some(at_source), Some(at_target)) = (source.row_versions(), target.row_versions()) else {
+    let (Some(at_source), Some(at_target)) = (
+        source.queries().row_versions(),
+        target.queries().row_versions(),
+    ) else {
         return Ok(None);
     };
     if !is_eligible(ctx.plan()?, &ctx.job.spec, &table) {
@@ -82,9 +85,11 @@ pub(super) async fn find(
     let fetching = Box::pin(ctx.shared.contexts.fetch_current(ctx.lease.job, &ctx.job));
     let horizons = fetching.await?.row_horizons.remove(&no);
     let (source, target) = (ctx.source()?, ctx.target()?);
-    let (Some(horizons), Some(at_source), Some(at_target)) =
-        (horizons, source.row_versions(), target.row_versions())
-    else {
+    let (Some(horizons), Some(at_source), Some(at_target)) = (
+        horizons,
+        source.queries().row_versions(),
+        target.queries().row_versions(),
+    ) else {
         return Ok(None);
     };
     let search = VersionSearch {

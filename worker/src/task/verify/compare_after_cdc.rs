@@ -161,7 +161,7 @@ fn ensure_same_keys(range: &RangeReader<'_>, pass: &FirstPass) -> Result<()> {
 }
 
 async fn read_checkpoint(ctx: &TaskContext) -> Result<Checkpoint> {
-    let checkpoint = ctx.target()?.writable()?.follow_mark(&ctx.job.uid).await?;
+    let checkpoint = ctx.target()?.writable()?.checkpoint(&ctx.job.uid).await?;
     Ok(checkpoint.unwrap_or_default())
 }
 
@@ -173,7 +173,7 @@ async fn first_pass(range: &RangeReader<'_>, no: TableNo, at: &StartPosition) ->
         .is_some_and(|held| held.has_updates(no));
     if (range.is_hash_slice() || is_updated || range.key_conditions.is_some())
         && !range.scope.target.is_unknown()
-        && range.ctx.source()?.followable()?.log_end().await?.order > at.position.order
+        && range.ctx.source()?.change_log()?.log_end().await?.order > at.position.order
     {
         return FirstPass::read_rows(range).await;
     }

@@ -134,7 +134,7 @@ pub(crate) async fn mark_in_flight(
     let mut prior = HashMap::new();
     let source = ctx.source()?;
     // This position is after every change that the comparison can have seen.
-    let end = source.followable()?.log_end().await?.order;
+    let end = source.change_log()?.log_end().await?.order;
     if end <= applied_state.at.position.order {
         return Ok(prior);
     }
@@ -190,7 +190,7 @@ pub(crate) async fn deleted_keys(
     let checkpoint = load_checkpoint(ctx).await?;
     let plan = ctx.altered_plan(&checkpoint.altered).await?;
     let applied_state = AppliedState::new(at.clone(), &plan.tables, &checkpoint);
-    let end = ctx.source()?.followable()?.log_end().await?.order;
+    let end = ctx.source()?.change_log()?.log_end().await?.order;
     let mut lookup = KeyLookup {
         no,
         remaining: BTreeSet::new(),

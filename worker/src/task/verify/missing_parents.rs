@@ -239,7 +239,7 @@ async fn without_satisfied<'a>(
         let counted = match batch {
             [_] => None,
             _ => pacer
-                .run(WaitOn::Target, target.count_with_nulls(batch))
+                .run(WaitOn::Target, target.queries().count_with_nulls(batch))
                 .await
                 .ok(),
         };
@@ -353,7 +353,7 @@ impl TargetKey<'_> {
     ) -> Result<Option<String>> {
         let (key, request) = (self.key, self.orphans(plan, spec));
         let condition = request.condition.as_deref().unwrap_or_default().to_owned();
-        let Some(count @ 1..) = target.count_rows(request).await? else {
+        let Some(count @ 1..) = target.queries().count_rows(request).await? else {
             return Ok(None);
         };
         let example = first_value(target, self.table.clone(), key, condition).await;
@@ -417,7 +417,7 @@ impl TargetKey<'_> {
         };
         let condition = lacks_parent_sql(original, Some(parent), &spec.source, plan.source.engine);
         let request = ReadRequest::all_rows(&child.source).matching(Some(condition));
-        Ok(ctx.source()?.count_rows(request).await? == Some(0))
+        Ok(ctx.source()?.queries().count_rows(request).await? == Some(0))
     }
 }
 

@@ -80,12 +80,12 @@ async fn check(
     let (name, started) = (request.table.full_name(), Instant::now());
     let counted = ctx
         .meter
-        .timed(wait, connector.count_table(request.clone()))
+        .timed(wait, connector.queries().count_table(request.clone()))
         .await?;
     if counted.is_some_and(|rows| rows != rows_read)
         && let Some(coverage) = ctx
             .meter
-            .timed(wait, connector.count_coverage(request))
+            .timed(wait, connector.queries().count_coverage(request))
             .await?
         && coverage.table_rows != coverage.range_rows
     {

@@ -468,7 +468,10 @@ impl<'a> RangeReader<'a> {
         );
         let (source, target) = (self.ctx.source()?, self.ctx.target()?);
         let started = Instant::now();
-        let checksums = tokio::try_join!(source.fold(request), target.fold(target_request));
+        let checksums = tokio::try_join!(
+            source.queries().checksum(request),
+            target.queries().checksum(target_request)
+        );
         if let Ok((Some(digest), at_target)) = &checksums {
             self.throttle_server_scan(started.elapsed(), digest.rows, *at_target == Some(*digest))
                 .await;

@@ -71,7 +71,7 @@ pub(crate) async fn choose_stop_position(
             Err(error) => tracing::info!(%error, "cannot keep a source snapshot for verification"),
         }
     }
-    source.followable()?.log_end().await
+    source.change_log()?.log_end().await
 }
 
 async fn take(ctx: &TaskContext, source: &dyn Connector) -> Result<Position> {
@@ -80,8 +80,10 @@ async fn take(ctx: &TaskContext, source: &dyn Connector) -> Result<Position> {
         sessions: 1,
         ..SnapshotRequest::default()
     };
-    let snapshot = Arc::clone(&owner).scope(source.snapshot(&request)).await?;
-    let end = source.followable()?.log_end().await?;
+    let snapshot = Arc::clone(&owner)
+        .scope(source.queries().snapshot(&request))
+        .await?;
+    let end = source.change_log()?.log_end().await?;
     let held = Arc::new(ReplaySnapshot {
         snapshot: snapshot.into(),
         position: OnceLock::new(),

@@ -56,7 +56,7 @@ pub(crate) async fn run(ctx: &TaskContext, before: Option<WriteCounters>) -> Res
     }
     // Read the write counters after the catalog, so that they reflect any DDL in between.
     let now = match &before {
-        Some(_) => source.mark().await?,
+        Some(_) => source.write_counters().await?,
         None => None,
     };
     let mut unmoved = if before.is_some() && now == before {
@@ -142,7 +142,7 @@ async fn count_rows(
         let started = Instant::now();
         let rows = ctx
             .meter
-            .timed(WaitOn::Source, source.count_with_nulls(&requests))
+            .timed(WaitOn::Source, source.queries().count_with_nulls(&requests))
             .await?;
         for ((no, _), counted) in batch.iter().zip(rows) {
             if let Some(counted) = counted {
@@ -355,7 +355,7 @@ pub(crate) async fn load_checkpoint(ctx: &TaskContext) -> Result<Checkpoint> {
         return Ok(Checkpoint::default());
     }
     let target = ctx.target()?;
-    let checkpoint = target.writable()?.follow_mark(&ctx.job.uid).await?;
+    let checkpoint = target.writable()?.checkpoint(&ctx.job.uid).await?;
     Ok(checkpoint.unwrap_or_default())
 }
 
@@ -368,7 +368,7 @@ async fn changed_since(
     let (plan, source, target) = (ctx.plan()?, ctx.source()?, ctx.target()?);
     let changed = schema_drift_and_failures::source_schema_changes(plan, &altered, now);
     for table in &unlisted_tables(plan, &apart, &changed) {
-        source.confirm_gone(table).await?;
+        source.privileges().confirm_gone(table).await?;
     }
     if changed.is_empty() && altered.is_empty() {
         return Ok(changed);

@@ -117,7 +117,10 @@ async fn sample_target_bounds(
     let target = ctx.target()?;
     let mut found = ctx
         .meter
-        .timed(WaitOn::Target, target.sample_target(schema, parts))
+        .timed(
+            WaitOn::Target,
+            target.queries().sample_target(schema, parts),
+        )
         .await?;
     limit_bounds(&mut found);
     Ok(found)

@@ -34,8 +34,8 @@ pub(crate) async fn split_large_table(
 async fn split(ctx: &TaskContext, table: &TablePlan, parts: u32) -> Result<Option<KeySample>> {
     let (source, target) = (ctx.source()?, ctx.target()?);
     let (at_source, at_target) = tokio::join!(
-        source.key_properties(&table.source),
-        target.key_properties(&table.target)
+        source.queries().key_properties(&table.source),
+        target.queries().key_properties(&table.target)
     );
     let splitter = ComparisonSplitter {
         plan: ctx.plan()?,
@@ -52,7 +52,7 @@ async fn split(ctx: &TaskContext, table: &TablePlan, parts: u32) -> Result<Optio
     if prefers_slices || !splitter.has_common_key_order() {
         return Ok(slices);
     }
-    let mut sample = source.sample_living(table.source.clone(), parts).await?.key;
+    let mut sample = source.sample_busy(table.source.clone(), parts).await?.key;
     limit_bounds(&mut sample);
     Ok(splitter.key_ranges(sample).or(slices))
 }

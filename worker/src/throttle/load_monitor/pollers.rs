@@ -102,7 +102,8 @@ struct PolledServer {
 impl PolledServer {
     async fn open_probe(&self) -> Result<Box<dyn LoadProbe>> {
         connector::open(&self.endpoint, &self.secrets)?
-            .gauge()
+            .monitor()
+            .open_load_probe()
             .await
     }
 }

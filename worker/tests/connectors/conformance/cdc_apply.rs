@@ -242,7 +242,7 @@ pub async fn lanes_have_separate_checkpoints(backend: &dyn TestBackend) {
     let checkpoint = serde_json::to_string(&Checkpoint::default()).expect("text");
     let alone = left.commit(&[(0, checkpoint.clone())]).await;
     alone.expect("a checkpoint without changes");
-    let seen = case.writable().follow_mark(&case.job).await;
+    let seen = case.writable().checkpoint(&case.job).await;
     assert_eq!(seen.expect("read"), Some(Checkpoint::default()));
     let checkpoints = open_applier(&case, 2, 0)
         .await
@@ -281,7 +281,7 @@ pub async fn external_writes_are_distinguished_from_job_writes(backend: &dyn Tes
     };
     let blocker = case
         .target
-        .guardable()
+        .write_blocker()
         .expect("the engine should support write blocks");
     let tables = { case.plan.tables.iter() }.map(|plan| plan.target.clone());
     let mut work = write_block_work(&case.job, 1, &tables.collect::<Vec<_>>());
@@ -292,13 +292,16 @@ pub async fn external_writes_are_distinguished_from_job_writes(backend: &dyn Tes
         tables: work.tables.clone(),
     };
     let mut applier = start_applier(&case, 1, 0).await;
-    let baseline = blocker.watch(&watched, None).await.expect("asked");
-    let others = async || blocker.others(&work).await.expect("asked");
+    let baseline = blocker
+        .new_write_baseline(&watched, None)
+        .await
+        .expect("asked");
+    let others = async || blocker.external_writes(&work).await.expect("asked");
     // No baseline has been recorded yet.
     let before = others().await;
     assert!(matches!(before, ExternalWrites::Unknown(_)), "{before:?}");
     if let Some(baseline) = baseline {
-        let again = blocker.watch(&watched, Some(&baseline)).await;
+        let again = blocker.new_write_baseline(&watched, Some(&baseline)).await;
         assert_eq!(again.expect("asked"), None, "that holds");
         applier
             .apply(single_insert(1, true))
@@ -315,7 +318,7 @@ pub async fn external_writes_are_distinguished_from_job_writes(backend: &dyn Tes
         assert!(matches!(own, ExternalWrites::Nobody(_)), "{own:?}");
         // After a server resets its log or counters, earlier writes cannot be detected.
         let renewed = blocker
-            .watch(&watched, Some(&with_other_server_identity(&baseline)))
+            .new_write_baseline(&watched, Some(&with_other_server_identity(&baseline)))
             .await;
         let renewed = renewed.expect("asked").expect("that doesn't hold");
         let done = applier.commit(&[(WRITE_BASELINE_LANE, renewed)]).await;

@@ -188,6 +188,6 @@ pub async fn checkpoint_of_many_tables_stays_small(backend: &dyn TestBackend) {
     assert!(stored.len() < 6_000, "{}", stored.len());
     let mut applier = start_applier(&case, 3, 1).await.expect("begun");
     applier.commit(&[(0, stored)]).await.expect("committed");
-    let read = case.writable().follow_mark(&case.job).await;
+    let read = case.writable().checkpoint(&case.job).await;
     assert_eq!(read.expect("read"), Some(checkpoint));
 }

@@ -126,7 +126,7 @@ pub async fn concurrent_writes_are_replicated_exactly(backend: &dyn TestBackend)
     let end = pair.catch_up(2, true).await.expect("followed");
     assert_equal(&pair.case).await;
     // Read the checkpoint without opening an applier.
-    let checkpoint = pair.case.writable().follow_mark(&pair.case.job).await;
+    let checkpoint = pair.case.writable().checkpoint(&pair.case.job).await;
     let checkpoint = checkpoint
         .expect("read")
         .map(|checkpoint| checkpoint.position);

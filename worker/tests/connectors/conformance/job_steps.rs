@@ -37,10 +37,10 @@ pub fn unique_id() -> JobUid {
 pub async fn plan_test_job(source: &dyn Connector, target: &dyn Connector, spec: &JobSpec) -> Plan {
     let from = source.inspect(Role::Source, spec).await.expect("a source");
     let to = target.inspect(Role::Target, spec).await.expect("a target");
-    let log = match source.followable() {
+    let log = match source.change_log() {
         Ok(followable) if spec.follow == FollowMode::Live => Some(
             followable
-                .log_facts(&from.tables, spec)
+                .availability(&from.tables, spec)
                 .await
                 .expect("asked"),
         ),

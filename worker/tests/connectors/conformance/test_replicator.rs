@@ -107,7 +107,7 @@ impl<'a> CdcPair<'a> {
 
 pub fn cdc_source<'c>(case: &'c ConformanceFixture<'_>) -> &'c dyn CdcSource {
     case.source
-        .followable()
+        .change_log()
         .expect("the source should support CDC")
 }
 
@@ -122,7 +122,7 @@ pub async fn establish_start(case: &ConformanceFixture<'_>) -> Result<StartPosit
         publication: None,
         current: LeaseCheck::always(),
     };
-    cdc_source(case).secure(work).await
+    cdc_source(case).establish_start_position(work).await
 }
 
 /// A change stream, an applier and the position that they have reached.
@@ -208,7 +208,7 @@ impl TestReplicator {
             let snapshot = self.checkpoints.snapshots.get(&PartitionNo(batch.table.0));
             !snapshot.is_some_and(|snapshot| {
                 pair.source()
-                    .is_in(&self.origin, snapshot)
+                    .is_in_snapshot(&self.origin, snapshot)
                     .expect("a snapshot")
             })
         });

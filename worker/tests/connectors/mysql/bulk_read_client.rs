@@ -10,7 +10,7 @@ use common::schema::CellForm;
 use common::spec::job::{Endpoint, SecretRef};
 use connector_base::api::snapshot::SnapshotRequest;
 use connector_base::shared::connection::secrets::Secrets;
-use connector_base::{Connector, ReadRequest, Role};
+use connector_base::{CatalogReader, ReadRequest, Role, RowQueries, RowSource};
 use connector_mysql::MysqlConnector;
 use mysql_async::prelude::Queryable;
 use test_support::servers::mysql9::Mysql9;

@@ -4,7 +4,7 @@
 use common::row::row_hash::RowHash;
 use common::schema::{CellForm, KeySample, TableSchema};
 use connector_base::shared::connection::secrets::Secrets;
-use connector_base::{Connector, ReadRequest};
+use connector_base::{Connector, ReadRequest, RowSource};
 use connector_mysql::MysqlConnector;
 use mysql_async::prelude::Queryable;
 use test_support::servers::mysql9::Mysql9;
@@ -233,6 +233,7 @@ async fn tables_with_outdated_statistics_split_evenly() {
         for name in ["never", "early"] {
             let mut tables = [plan(&source, name).await.source];
             source
+                .queries()
                 .correct_size_estimates(&mut tables, 256 << 10)
                 .await
                 .expect("measured");

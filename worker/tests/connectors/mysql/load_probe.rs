@@ -14,7 +14,7 @@ async fn open_probe(host: &str) -> Box<dyn LoadProbe> {
     let mut endpoint = endpoint_at(shared_port(), "gauge");
     endpoint.url = endpoint.url.replace("127.0.0.1", host);
     let source = MysqlConnector::new(&endpoint, &Secrets::default()).expect("a valid URL");
-    source.gauge().await.expect("opened")
+    source.monitor().open_load_probe().await.expect("opened")
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -8,7 +8,7 @@ use common::cdc::FollowMode;
 use common::plan::preflight_result::{Check, CheckOutcome};
 use common::spec::job::JobSpec;
 use connector_base::shared::connection::secrets::Secrets;
-use connector_base::{CheckRequest, Connector, Role};
+use connector_base::{CatalogReader, CheckRequest, Role};
 use connector_mysql::MysqlConnector;
 use mysql_async::prelude::Queryable;
 use test_support::servers::mysql9::Mysql9;

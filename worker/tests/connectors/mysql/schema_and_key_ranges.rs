@@ -9,7 +9,7 @@ use common::row::digest::Digest;
 use common::schema::{CanonicalType, TableRef};
 use common::spec::job::{Endpoint, SecretRef, TargetMode};
 use connector_base::shared::connection::secrets::Secrets;
-use connector_base::{Connector, Role, TargetConnector, TargetTableState};
+use connector_base::{CatalogReader, Role, RowSource, TargetDdl, TargetTableState};
 use connector_mysql::MysqlConnector;
 use secrecy::SecretString;
 
@@ -345,7 +345,13 @@ async fn write_counters_change_only_on_writes() {
         "INSERT INTO u VALUES (2, 2)",
     ];
     run_at(port, database, &tables).await;
-    let counters = async || source.mark().await.expect("asked").expect("a mark");
+    let counters = async || {
+        source
+            .write_counters()
+            .await
+            .expect("asked")
+            .expect("a mark")
+    };
     for written in [
         "SET SESSION sql_log_bin = 0; INSERT INTO t VALUES (3, 1)",
         "SET SESSION sql_log_bin = 0; DELETE FROM t WHERE a = 3",
@@ -399,9 +405,9 @@ async fn a_disabled_redo_log_is_no_write_counter() {
         password: None,
     };
     let source = MysqlConnector::new(&reader, &Secrets::default()).expect("valid");
-    assert!(source.mark().await.expect("asked").is_some());
+    assert!(source.write_counters().await.expect("asked").is_some());
     run_at(server.port, "", &["ALTER INSTANCE DISABLE INNODB REDO_LOG"]).await;
-    assert_eq!(source.mark().await.expect("asked"), None);
+    assert_eq!(source.write_counters().await.expect("asked"), None);
 }
 
 /// Returns the current LSN of the InnoDB redo log.

@@ -16,7 +16,7 @@ use common::schema::{CellForm, KeyRange, TableSchema};
 use common::spec::job::{Endpoint, JobSpec, TargetMode};
 use connector_base::shared::connection::secrets::Secrets;
 use connector_base::{
-    Connector, DdlRequest, Inspection, ReadRequest, Role, TargetConnector, TargetWriter,
+    BulkLoader, CatalogReader, DdlRequest, Inspection, ReadRequest, Role, RowSource, TargetWriter,
 };
 use connector_mysql::MysqlConnector;
 use mysql_async::prelude::Queryable;

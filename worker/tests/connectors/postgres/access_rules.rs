@@ -1,6 +1,6 @@
 //! Reads owners and privileges while the application changes the schema.
 
-use connector_base::Connector;
+use connector_base::CatalogReader;
 use test_support::processes::sterna_command::short_wait;
 use test_support::wait::until;
 

@@ -6,7 +6,8 @@ use common::protocol::lease::Epoch;
 use common::protocol::task::TaskKind;
 use common::spec::job::JobSpec;
 use connector_base::{
-    CdcSource, Connector, DdlRequest, LeaseCheck, ResolveRequest, TargetConnector, WriteBlocker,
+    BulkLoader, CatalogReader, CdcSource, CutoverCounters, DdlRequest, LeaseCheck, ResolveRequest,
+    TargetDdl, WriteBlocker,
 };
 use connector_postgres::Postgres;
 use test_support::wait::{secs, until};
@@ -38,7 +39,7 @@ async fn with_job_lock<T>(
     let then =
         async { meanwhile(wait_for_result(name, &format!("SELECT pid {LOCKS}")).await).await };
     tokio::select! {
-        ended = postgres.attend(&job) => panic!("{ended:?}"),
+        ended = postgres.publications().hold_liveness_lock(&job) => panic!("{ended:?}"),
         done = then => done,
     }
 }
@@ -48,9 +49,9 @@ async fn queries_reuse_sessions_and_replace_terminated_ones() {
     let source = database(server(), "shared");
     let work = write_block_work(&new_job_id(), 1, &[]);
     for _ in 0..40 {
-        source.mark().await.expect("asked");
+        source.write_counters().await.expect("asked");
         source.fencing_token(&work).await.expect("read");
-        source.numbers(&work).await.expect("read");
+        source.counter_values(&work).await.expect("read");
     }
     let sessions = "SELECT sessions FROM pg_stat_database WHERE datname = current_database()";
     let sessions: u32 = server().sql("shared", sessions).parse().expect("a count");
@@ -58,7 +59,7 @@ async fn queries_reuse_sessions_and_replace_terminated_ones() {
     let end = format!("SELECT pg_terminate_backend(pid, 60000) {STERNA_SESSIONS}");
     server().sql("shared", &end);
     source
-        .mark()
+        .write_counters()
         .await
         .expect("the query should succeed in a new session");
 }

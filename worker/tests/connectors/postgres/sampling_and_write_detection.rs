@@ -3,7 +3,7 @@
 
 use common::plan::partitioner::TableSplit;
 use common::schema::{CellForm, KeyBound, KeyRange, KeySample};
-use connector_base::{CdcSource, Connector, ReadRequest};
+use connector_base::{CatalogReader, LogPositions, ReadRequest, RowSource};
 use test_support::processes::sterna_command::short_wait;
 use test_support::wait::until;
 
@@ -203,7 +203,13 @@ async fn write_counters_change_only_on_writes() {
     let server = server();
     let source = database(server, "marks");
     server.sql("marks", "CREATE TABLE t (i int); CHECKPOINT");
-    let counters = async || source.mark().await.expect("asked").expect("a mark");
+    let counters = async || {
+        source
+            .write_counters()
+            .await
+            .expect("asked")
+            .expect("a mark")
+    };
     let mut before = counters().await;
     // Other tests and background activity on the shared server also change the counters.
     let mut is_stable = false;
@@ -229,12 +235,12 @@ async fn write_detection_is_unavailable_with_foreign_partitions() {
         "CREATE FOREIGN DATA WRAPPER w; CREATE SERVER s FOREIGN DATA WRAPPER w; \
          CREATE TABLE t (i int) PARTITION BY LIST (i); CREATE FOREIGN TABLE beside (i int) SERVER s",
     );
-    assert!(source.mark().await.expect("asked").is_some());
+    assert!(source.write_counters().await.expect("asked").is_some());
     server.sql(
         "marks_elsewhere",
         "CREATE FOREIGN TABLE old PARTITION OF t FOR VALUES IN (1) SERVER s",
     );
-    assert_eq!(source.mark().await.expect("asked"), None);
+    assert_eq!(source.write_counters().await.expect("asked"), None);
 }
 
 #[tokio::test]
@@ -243,9 +249,13 @@ async fn reading_the_wal_position_does_not_count_as_a_write() {
     // Retry, because other tests also write to the shared server.
     let started = std::time::Instant::now();
     while started.elapsed().as_secs() < 120 {
-        let before = source.mark().await.expect("asked").expect("a mark");
+        let before = source
+            .write_counters()
+            .await
+            .expect("asked")
+            .expect("a mark");
         source.log_end().await.expect("a position");
-        if source.mark().await.expect("asked") == Some(before) {
+        if source.write_counters().await.expect("asked") == Some(before) {
             return;
         }
     }

@@ -13,7 +13,7 @@ use common::row::digest::{Digest, RowHasher};
 use common::schema::{CanonicalType, CellForm, Column, TableSchema};
 use common::spec::job::Endpoint;
 use connector_base::shared::connection::secrets::Secrets;
-use connector_base::{Connector, Error, ReadRequest, TargetConnector, TargetWriter};
+use connector_base::{BulkLoader, Error, ReadRequest, RowSource, TargetWriter};
 use connector_postgres::Postgres;
 use test_support::servers::postgres::PgServer;
 

@@ -8,7 +8,7 @@ use common::plan::LoadSummary;
 use common::row::batch::RowBatch;
 use common::schema::{CellForm, TableRef};
 use common::throttle::MetricValue;
-use connector_base::{BatchSize, Connector, LoadProbe, TargetConnector};
+use connector_base::{BatchSize, BulkLoader, Connector, LoadProbe};
 use test_support::wait::{pause, secs};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -22,7 +22,11 @@ use super::support::{
 const POSTGRES_EPOCH_SECS: u64 = 946_684_800;
 
 async fn open_probe(url: &str) -> Box<dyn LoadProbe> {
-    connector(url).gauge().await.expect("opened")
+    connector(url)
+        .monitor()
+        .open_load_probe()
+        .await
+        .expect("opened")
 }
 
 #[tokio::test(flavor = "multi_thread")]

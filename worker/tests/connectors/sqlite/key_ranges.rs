@@ -4,7 +4,7 @@
 use common::plan::partitioner::TableSplit;
 use common::row::digest::Digest;
 use common::schema::{CellForm, KeySample, TableSchema};
-use connector_base::{Connector, ReadRequest, Role};
+use connector_base::{CatalogReader, ReadRequest, Role, RowSource};
 use connector_sqlite::SqliteConnector;
 
 use super::support::*;
@@ -65,7 +65,7 @@ async fn assert_ranges_cover_tables(has_writers: bool) {
             table.name
         );
         let sampling = if has_writers {
-            source.sample_living(table.clone(), 20)
+            source.sample_busy(table.clone(), 20)
         } else {
             source.sample(table.clone(), 20)
         };
@@ -144,7 +144,7 @@ async fn large_table_is_split_by_key_without_reading_its_index() {
     damaged[(root - 1) * 4096..root * 4096].fill(0);
 
     std::fs::write(&from, damaged).expect("written");
-    let key = source.sample_living(table.clone(), 4).await;
+    let key = source.sample_busy(table.clone(), 4).await;
     let key = key.expect("sampled").key;
     std::fs::write(&from, intact).expect("written");
 

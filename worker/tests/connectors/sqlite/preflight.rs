@@ -9,7 +9,7 @@ use common::cdc::FollowMode;
 use common::plan::preflight_result::{Check, CheckOutcome};
 use common::schema::TableSchema;
 use common::spec::job::JobSpec;
-use connector_base::{CheckRequest, Connector, Role};
+use connector_base::{CatalogReader, CheckRequest, Role};
 use test_support::tmpfs;
 
 use super::support::{connect, connector, endpoint, query_column, run_script};

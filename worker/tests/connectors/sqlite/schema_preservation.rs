@@ -5,7 +5,7 @@ use common::plan::TablePlan;
 use common::protocol::task::TaskKind;
 use common::schema::{CanonicalType, CellForm, TableSchema};
 use common::spec::transform_rules::{ColumnRule, TableRule};
-use connector_base::{Connector, Role, TargetConnector};
+use connector_base::{CatalogReader, Role, TargetDdl};
 
 use super::support::*;
 

@@ -13,8 +13,8 @@ use common::row::digest::{Digest, RowHasher};
 use common::schema::{CellForm, TableSchema};
 use common::spec::job::{Endpoint, JobSpec, TargetMode};
 use connector_base::{
-    Connector, DdlRequest, Inspection, ReadRequest, RecoveryOutcome, Result, Role, TargetConnector,
-    TargetWriter,
+    BulkLoader, CatalogReader, DdlRequest, Inspection, ReadRequest, RecoveryOutcome, Result, Role,
+    RowSource, TargetDdl, TargetWriter,
 };
 use connector_sqlite::SqliteConnector;
 use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection};

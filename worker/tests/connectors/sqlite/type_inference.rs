@@ -9,7 +9,7 @@ use common::schema::{
     CanonicalType, Catalog, CellForm, EndpointFacts, Engine, InspectedTable, KeySample, StoredForm,
     TableSchema,
 };
-use connector_base::{Connector, ReadRequest, Result};
+use connector_base::{ReadRequest, Result, RowSource};
 use connector_sqlite::SqliteConnector;
 
 use super::support::*;

@@ -10,7 +10,8 @@ use common::plan::TablePlan;
 use common::plan::preflight_result::{CheckOutcome, CheckScope};
 use common::schema::TableSchema;
 use connector_base::{
-    CaptureSetupRequest, CdcSource, CutoverRole, LeaseCheck, WriteBlockRequest, WriteBlocker,
+    CaptureSetupRequest, CdcSource, CutoverCounters, CutoverRole, LeaseCheck, LogPositions,
+    WriteBlockRequest, WriteBlocker,
 };
 
 use super::cdc::fixture::{assert_equal, initial_copy};
@@ -76,7 +77,7 @@ async fn prepare_target(to: &Path, new: &WriteBlockRequest, back: &JobUid, plans
     };
     run_script(to, "PRAGMA journal_mode = WAL").await;
     target
-        .secure(secure)
+        .establish_start_position(secure)
         .await
         .expect("the start position should be established");
     target.arm(new, true).await.expect("write block installed");
@@ -166,8 +167,8 @@ async fn assert_counter_synchronized(
         "INSERT INTO a VALUES (5000000, 1); DELETE FROM a WHERE id = 5000000",
     )
     .await;
-    let numbers = source.numbers(work).await.expect("sequence values");
-    target.raise(new, &numbers).await.expect("raised");
+    let numbers = source.counter_values(work).await.expect("sequence values");
+    target.raise_counters(new, &numbers).await.expect("raised");
     let next = "SELECT seq FROM sqlite_sequence WHERE name = 'a'";
     assert!(
         query_column(to, next).await[0]
@@ -205,7 +206,7 @@ async fn stale_fencing_tokens_and_virtual_tables_are_reported() {
         .open(&work)
         .await
         .expect("unblocking should succeed without a write block");
-    let found = source.findings(&work, CutoverRole::Old).await;
+    let found = source.run_prechecks(&work, CutoverRole::Old).await;
     let bad = found
         .iter()
         .filter(|check| check.grade != CheckOutcome::Passed);
@@ -221,7 +222,7 @@ async fn read_only_mode_is_rejected_and_manual_mode_is_accepted() {
     let tables = inspect_for(&from, "sqlite:/t").await.tables;
     let mut work = write_block_work(&uid(), 1, &tables);
     work.stop = WriteBlockMethod::ReadOnly;
-    let found = source.findings(&work, CutoverRole::Old).await;
+    let found = source.run_prechecks(&work, CutoverRole::Old).await;
     let mut bad = found
         .iter()
         .filter(|check| check.grade == CheckOutcome::Failed);

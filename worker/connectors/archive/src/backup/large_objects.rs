@@ -142,7 +142,7 @@ impl ArchivedLargeObjects {
         list(&self.index, range)
     }
 
-    /// Implements `Connector::pieces`.
+    /// Implements `LargeObjectSource::read_chunks`.
     pub(crate) async fn read(&self, from: LargeObjectCursor) -> Result<Vec<LargeObjectChunk>> {
         let (mut chunks, mut size) = (Vec::new(), 0);
         for (&number, entry) in self.index.range(from.number..) {

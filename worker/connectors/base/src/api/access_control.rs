@@ -6,7 +6,7 @@ use common::schema::access_control::{AccessKind, AccessRule};
 use super::error::Error;
 use crate::shared::lease_validity::LeaseCheck;
 
-/// Parameters of `TargetConnector::sync_access`.
+/// Parameters of `TargetDdl::sync_access`.
 #[derive(Clone, Debug)]
 pub struct AccessRequest {
     /// The source's rules, with the target's names.

@@ -106,7 +106,7 @@ pub enum ChangeEvent {
 /// The id and log position of a source transaction.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SourceTransaction {
-    /// The transaction id, if the engine has one (PostgreSQL's xid). See `CdcSource::is_in`.
+    /// The transaction id, if the engine has one (PostgreSQL's xid). See `LogPositions::is_in_snapshot`.
     pub xid: u64,
     /// The transaction's order in the change log: greater than every position that excludes it, and
     /// not greater than any position that includes it.
@@ -232,7 +232,7 @@ impl ApplierRequest {
 }
 
 /// The reserved lane number whose row stores, instead of a checkpoint, the baseline for detecting
-/// external writes to the target. See `WriteBlocker::watch`.
+/// external writes to the target. See `WriteBlocker::new_write_baseline`.
 pub const WRITE_BASELINE_LANE: u32 = u32::MAX;
 
 /// The reserved lane whose row names a live job and its databases, so that a repair can detect it.

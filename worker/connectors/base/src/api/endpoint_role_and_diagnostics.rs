@@ -10,7 +10,7 @@ pub enum Role {
     Target,
 }
 
-/// The clock and data directory of a database server. See `Connector::machine`.
+/// The clock and data directory of a database server. See `Monitor::host_info`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HostInfo {
     /// The server's clock in microseconds of Unix time, or `None` if the database runs inside this
@@ -30,7 +30,7 @@ pub enum WaitCondition {
 }
 
 /// A resource, such as a replication slot, that retains changes on a source for a job. See
-/// `CdcSource::kept`.
+/// `Publications::list_slots`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CdcResource {
     /// The resource's name on the server.

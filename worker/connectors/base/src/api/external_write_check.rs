@@ -8,7 +8,7 @@ use common::base::id::Millis;
 use common::cutover::VerificationCoverage;
 use common::plan::preflight_result::{Check, CheckScope};
 
-/// The result of detecting writes by clients other than Sterna. See `WriteBlocker::others`.
+/// The result of detecting writes by clients other than Sterna. See `WriteBlocker::external_writes`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ExternalWrites {
     /// External writes were impossible because the write block is enabled.

@@ -32,7 +32,7 @@ pub struct LargeObject {
 /// Changes the large objects of a target, under the lease of one task.
 #[async_trait]
 pub trait LargeObjectWriter: Send {
-    /// Like `Connector::large_objects`, including what this writer has changed.
+    /// Like `LargeObjectSource::list_objects`, including what this writer has changed.
     async fn list(&mut self, range: RangeInclusive<u32>) -> Result<Vec<LargeObject>>;
 
     /// Stores chunks of `objects`. The chunks of one object arrive in order, starting at offset 0.

@@ -76,7 +76,7 @@ pub struct ReadRequest {
     /// The key columns to which `ranges` apply. If there are no ranges, the whole table is read.
     pub key: RangeKey,
     pub ranges: Vec<KeyRange>,
-    /// An SQL condition that limits every range. Archives and `Connector::count_table` do not support it.
+    /// An SQL condition that limits every range. Archives and `RowQueries::count_table` do not support it.
     pub condition: Option<String>,
     /// The possible data losses that the plan lists for each copied source column, in order. Empty
     /// when reading the target, unless it is a former source that has values with accepted losses.
@@ -202,7 +202,7 @@ pub trait SourceReader: Send {
     }
 
     /// Returns the snapshot of a [`ReadRequest::pinned`] read that has started, for use with
-    /// `CdcSource::is_in`.
+    /// `LogPositions::is_in_snapshot`.
     fn snapshot(&self) -> Option<String> {
         None
     }

@@ -9,7 +9,7 @@ use super::error::{Error, Result};
 use super::large_objects::{LargeObject, LargeObjectChunk, LargeObjectCursor};
 use super::row_reader::{ReadRequest, SourceReader};
 
-/// Parameters for opening a source snapshot. See `Connector::snapshot`.
+/// Parameters for opening a source snapshot. See `RowQueries::snapshot`.
 #[derive(Clone, Debug, Default)]
 pub struct SnapshotRequest {
     /// The desired number of concurrent reads.
@@ -44,7 +44,7 @@ pub trait Snapshot: Send + Sync {
         None
     }
 
-    /// Like `Connector::read`, but reads in the snapshot. Waits for a free session.
+    /// Like `RowSource::read`, but reads in the snapshot. Waits for a free session.
     async fn read(&self, request: ReadRequest) -> Result<Box<dyn SourceReader>>;
 
     /// Returns the server's row count for each request.
@@ -59,12 +59,12 @@ pub trait Snapshot: Send + Sync {
         Ok(counts.map(|count| (count, Vec::new())).collect())
     }
 
-    /// Lists large objects in the snapshot. See `Connector::large_objects`.
+    /// Lists large objects in the snapshot. See `LargeObjectSource::list_objects`.
     async fn large_objects(&self, _: std::ops::RangeInclusive<u32>) -> Result<Vec<LargeObject>> {
         Ok(Vec::new())
     }
 
-    /// Reads the next chunks of large objects in the snapshot. See `Connector::pieces`.
+    /// Reads the next chunks of large objects in the snapshot. See `LargeObjectSource::read_chunks`.
     async fn pieces(&self, _: LargeObjectCursor) -> Result<Vec<LargeObjectChunk>> {
         Ok(Vec::new())
     }

@@ -84,7 +84,7 @@ const OBJECT_KINDS: [&str; 8] = [
 /// A system-versioned table with this many row versions is assumed to have a history.
 const VERSIONS_COUNTED_MAX: u32 = 10_000;
 
-/// Implements `Connector::enumerate`.
+/// Implements `CatalogReader::enumerate`.
 pub(crate) async fn enumerate(host: &MysqlHost, spec: &JobSpec) -> Result<Vec<CatalogEntry>> {
     let session = &mut host.open(Role::Source, SessionUse::Read).await?;
     let mut entries = Vec::new();
@@ -255,7 +255,7 @@ async fn find_histories(
     Ok(items)
 }
 
-/// Implements `Connector::locale`.
+/// Implements `CatalogReader::locale`.
 pub(crate) async fn read_locale(host: &MysqlHost) -> Result<Option<DatabaseLocale>> {
     let mut session = host.open(Role::Source, SessionUse::Read).await?;
     let sql = "SELECT default_character_set_name, default_collation_name FROM \
@@ -264,7 +264,7 @@ pub(crate) async fn read_locale(host: &MysqlHost) -> Result<Option<DatabaseLocal
     Ok(row.map(|row| DatabaseLocale::from_row(&["CHARACTER SET", "COLLATE"], row)))
 }
 
-/// Implements `Connector::default_time_zone`. For `SYSTEM`, the server knows only an abbreviation.
+/// Implements `Monitor::default_time_zone`. For `SYSTEM`, the server knows only an abbreviation.
 pub(crate) async fn read_time_zone(host: &MysqlHost) -> Result<Option<String>> {
     let mut session = host.open(Role::Source, SessionUse::Read).await?;
     let sql = "SELECT IF(@@global.time_zone = 'SYSTEM', @@system_time_zone, @@global.time_zone)";

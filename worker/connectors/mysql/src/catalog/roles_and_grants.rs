@@ -352,7 +352,7 @@ async fn read_grantees(session: &mut MysqlSession, database: &str) -> Result<BTr
         .collect())
 }
 
-/// Implements `Connector::automatic_grantees`. Administrators are omitted.
+/// Implements `Privileges::automatic_grantees`. Administrators are omitted.
 pub(crate) async fn database_grantees(session: &mut MysqlSession) -> Result<Vec<String>> {
     let mut rows: Vec<[String; 2]> = Vec::new();
     for database in session.databases().await? {

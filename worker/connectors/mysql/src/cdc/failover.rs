@@ -28,7 +28,7 @@ use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
 /// The column `Replica_SQL_Running` of MySQL's `SHOW REPLICA STATUS`.
 const APPLIER_RUNNING_COLUMN: usize = 11;
 
-/// Implements `CdcSource::continue_history`.
+/// Implements `LogContinuity::continue_history`.
 pub(crate) async fn continue_history(host: &MysqlHost, history: &SourceHistory) -> Result<String> {
     prove_history(host, history).await.map_err(|mut error| {
         if matches!(error.failure.code, Code::LogLost | Code::LogUnusable) {
@@ -38,7 +38,7 @@ pub(crate) async fn continue_history(host: &MysqlHost, history: &SourceHistory) 
     })
 }
 
-/// Implements `CdcSource::lineage`.
+/// Implements `LogPositions::lineage`.
 pub(crate) async fn lineage(host: &MysqlHost, origin: &SourceOrigin) -> Result<Lineage> {
     let mut session = host.open(Role::Source, SessionUse::Read).await?;
     if server_status::server_identity(&mut session).await? == origin.start.identity {

@@ -292,7 +292,7 @@ fn has_innodb_lock_waits(session: &MysqlSession) -> bool {
     session.info.mariadb || session.info.is_mysql_57()
 }
 
-/// Implements `Connector::lock_visibility_fixes`.
+/// Implements `Privileges::lock_visibility_fixes`.
 pub(crate) async fn visibility_fixes(host: &MysqlHost) -> Result<Vec<String>> {
     let mut session = host.open(Role::Target, SessionUse::Read).await?;
     let (account, mut fixes) = (current_account(&mut session).await?, Vec::new());

@@ -12,6 +12,7 @@
 mod active_writers;
 mod block_listing;
 mod blocked_tables;
+mod counters_api;
 pub(crate) mod events;
 mod foreign_keys;
 mod read_only_mode;
@@ -28,13 +29,11 @@ use async_trait::async_trait;
 use common::base::error_code::{Code, ErrorClass};
 use common::base::fault_injection::Fault;
 use common::base::limits;
+use common::cutover::WriteBlockMethod;
 use common::cutover::block_scope::BlockScope;
-use common::cutover::key_generators::KeyGenerator;
-use common::cutover::shard_sequences::{SeriesChange, ShardSequence};
-use common::cutover::{SequenceValue, WriteBlockMethod};
 use common::plan::preflight_result::{Check, CheckScope};
-use common::schema::TableSchema;
-use connector_base::api::write_block::{BLOCK_TRIGGER_PREFIX, WriteBlockListing};
+use common::schema::{TableRef, TableSchema};
+use connector_base::api::write_block::{BLOCK_TRIGGER_PREFIX, ChildTable, WriteBlockListing};
 use connector_base::shared::fault_injection;
 use connector_base::shared::preflight::check_result_builders::format_name_list;
 use connector_base::{
@@ -643,7 +642,7 @@ pub(crate) async fn drop_trigger_statements(
 
 #[async_trait]
 impl WriteBlocker for MysqlConnector {
-    async fn findings(&self, work: &WriteBlockRequest, role: CutoverRole) -> Vec<Check> {
+    async fn run_prechecks(&self, work: &WriteBlockRequest, role: CutoverRole) -> Vec<Check> {
         readiness_checks::run_cutover_checks(&self.host, work, &self.block_scope, role).await
     }
 
@@ -654,12 +653,54 @@ impl WriteBlocker for MysqlConnector {
         Ok(started.elapsed())
     }
 
+    async fn covering_gates(&self, role: Role) -> Result<WriteBlockListing> {
+        block_listing::list_covering(&self.host, role).await
+    }
+
     async fn gates(&self, role: Role) -> Result<WriteBlockListing> {
         block_listing::list(&self.host, role).await
     }
 
-    async fn covering_gates(&self, role: Role) -> Result<WriteBlockListing> {
-        block_listing::list_covering(&self.host, role).await
+    async fn install(&self, work: &WriteBlockRequest, closed: bool) -> Result<Duration> {
+        install_write_block(&self.host, work, &self.block_scope, closed).await
+    }
+
+    async fn fencing_token(&self, work: &WriteBlockRequest) -> Result<Option<u64>> {
+        read_token(&mut open_session(&self.host, work).await?, &self.host, work).await
+    }
+
+    async fn raise_fencing_token(&self, work: &WriteBlockRequest) -> Result<()> {
+        raise_token(&self.host, work).await
+    }
+
+    async fn still_guarded(&self, work: &WriteBlockRequest) -> Result<()> {
+        verify_triggers(&self.host, work, &self.block_scope).await
+    }
+
+    async fn close(&self, work: &WriteBlockRequest) -> Result<()> {
+        block_writes(&self.host, work, &self.block_scope).await
+    }
+
+    async fn columns(&self, _: &WriteBlockRequest) -> Result<Vec<(TableRef, String)>> {
+        Ok(Vec::new())
+    }
+
+    async fn unlisted_children(&self, _: &WriteBlockRequest) -> Result<Vec<ChildTable>> {
+        Ok(Vec::new())
+    }
+
+    async fn open(&self, work: &WriteBlockRequest) -> Result<()> {
+        let mut session = open_session(&self.host, work).await?;
+        unblock_writes(&mut session, &self.host, work).await?;
+        events::set_running(&mut session, &self.host, work, &self.block_scope, true).await
+    }
+
+    async fn disarm(&self, work: &WriteBlockRequest) -> Result<()> {
+        remove_write_block(&self.host, work).await
+    }
+
+    async fn drop_triggers(&self, work: &WriteBlockRequest) -> Result<()> {
+        drop_idle_triggers(&self.host, work).await
     }
 
     async fn overlaps(&self, work: &WriteBlockRequest, other: &str) -> Result<bool> {
@@ -694,82 +735,7 @@ impl WriteBlocker for MysqlConnector {
         Ok(false)
     }
 
-    async fn install(&self, work: &WriteBlockRequest, closed: bool) -> Result<Duration> {
-        install_write_block(&self.host, work, &self.block_scope, closed).await
-    }
-
-    async fn fencing_token(&self, work: &WriteBlockRequest) -> Result<Option<u64>> {
-        read_token(&mut open_session(&self.host, work).await?, &self.host, work).await
-    }
-
-    async fn raise_fencing_token(&self, work: &WriteBlockRequest) -> Result<()> {
-        raise_token(&self.host, work).await
-    }
-
-    async fn still_guarded(&self, work: &WriteBlockRequest) -> Result<()> {
-        verify_triggers(&self.host, work, &self.block_scope).await
-    }
-
-    async fn close(&self, work: &WriteBlockRequest) -> Result<()> {
-        block_writes(&self.host, work, &self.block_scope).await
-    }
-
-    async fn open(&self, work: &WriteBlockRequest) -> Result<()> {
-        let mut session = open_session(&self.host, work).await?;
-        unblock_writes(&mut session, &self.host, work).await?;
-        events::set_running(&mut session, &self.host, work, &self.block_scope, true).await
-    }
-
-    async fn disarm(&self, work: &WriteBlockRequest) -> Result<()> {
-        remove_write_block(&self.host, work).await
-    }
-
-    async fn drop_triggers(&self, work: &WriteBlockRequest) -> Result<()> {
-        drop_idle_triggers(&self.host, work).await
-    }
-
-    async fn key_generators(&self, work: &WriteBlockRequest) -> Result<Vec<KeyGenerator>> {
-        sequences::read_key_generators(&self.host, work).await
-    }
-
-    async fn auto_increment_series(&self) -> Result<Option<(u64, u64)>> {
-        shard_sequences::read_series(&self.host).await.map(Some)
-    }
-
-    async fn shard_sequences(
-        &self,
-        role: Role,
-        tables: &[TableSchema],
-    ) -> Result<Vec<ShardSequence>> {
-        shard_sequences::list(&self.host, role, tables).await
-    }
-
-    async fn interleave_sequences(
-        &self,
-        work: &WriteBlockRequest,
-        changes: &[SeriesChange],
-    ) -> Result<()> {
-        shard_sequences::interleave(&self.host, work, changes).await
-    }
-
-    fn interleave_script(&self, change: &SeriesChange) -> String {
-        shard_sequences::script(change)
-    }
-
-    async fn numbers(&self, work: &WriteBlockRequest) -> Result<Vec<SequenceValue>> {
-        sequences::read_next_values(&self.host, work).await
-    }
-
-    async fn raise(&self, work: &WriteBlockRequest, numbers: &[SequenceValue]) -> Result<()> {
-        let (scope, mut numbers) = (&self.block_scope, numbers.to_vec());
-        if scope.keeps_series {
-            shard_sequences::round_to_series(&self.host, work, &mut numbers, !scope.has_siblings)
-                .await?;
-        }
-        sequences::advance_next_values(&self.host, work, &numbers, scope).await
-    }
-
-    async fn watch(
+    async fn new_write_baseline(
         &self,
         _work: &WriteBaselineRequest,
         baseline: Option<&str>,
@@ -777,7 +743,7 @@ impl WriteBlocker for MysqlConnector {
         target_write_detection::update_baseline(&self.host, baseline).await
     }
 
-    async fn others(&self, work: &WriteBlockRequest) -> Result<ExternalWrites> {
+    async fn external_writes(&self, work: &WriteBlockRequest) -> Result<ExternalWrites> {
         target_write_detection::detect_external_writes(&self.host, work).await
     }
 }

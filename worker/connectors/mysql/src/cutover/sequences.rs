@@ -113,7 +113,7 @@ async fn list_sequences(session: &mut MysqlSession) -> Result<Vec<TableRef>> {
     Ok(rows.into_iter().map(|(name, _)| name).collect())
 }
 
-/// Implements `Connector::sequences`.
+/// Implements `ServerObjects::sequences`.
 pub(crate) async fn list_named(host: &MysqlHost, role: Role) -> Result<Vec<Sequence>> {
     let mut session = host.open(role, SessionUse::Read).await?;
     let names = list_sequences(&mut session).await?;
@@ -153,7 +153,7 @@ pub(super) async fn query_each(
     Ok(rows)
 }
 
-/// Implements `Connector::sequence_states`.
+/// Implements `ServerObjects::sequence_states`.
 pub(crate) async fn read_states(
     host: &MysqlHost,
     role: Role,
@@ -173,7 +173,7 @@ pub(crate) async fn read_states(
         .collect())
 }
 
-/// Implements `Connector::advance_sequences`. `SETVAL` takes only constants, so they are queried first.
+/// Implements `ServerObjects::advance_sequences`. `SETVAL` takes only constants, so they are queried first.
 pub(crate) async fn advance_named(
     host: &MysqlHost,
     role: Role,
@@ -195,7 +195,7 @@ pub(crate) async fn advance_named(
     Ok(())
 }
 
-/// Implements `Connector::advance_counters`.
+/// Implements `Counters::advance_counters`.
 pub(crate) async fn advance_counters(host: &MysqlHost, floors: &[CounterFloor<'_>]) -> Result<()> {
     let mut session = host.open_new(Role::Target, SessionUse::Ddl).await?;
     advance_to_floors(&mut session, &host.database, floors).await?;

@@ -47,7 +47,7 @@ async fn read_sequences(
     Ok(sequences.collect())
 }
 
-/// Implements `WriteBlocker::auto_increment_series`.
+/// Implements `CutoverCounters::auto_increment_series`.
 pub(crate) async fn read_series(host: &MysqlHost) -> Result<(u64, u64)> {
     let mut session = host.open(Role::Target, SessionUse::Read).await?;
     let sql = "SELECT @@GLOBAL.auto_increment_offset, @@GLOBAL.auto_increment_increment";
@@ -56,7 +56,7 @@ pub(crate) async fn read_series(host: &MysqlHost) -> Result<(u64, u64)> {
     Ok((cell(0).unwrap_or(1), cell(1).unwrap_or(1)))
 }
 
-/// Implements `WriteBlocker::shard_sequences`.
+/// Implements `CutoverCounters::shard_sequences`.
 pub(super) async fn list(
     host: &MysqlHost,
     role: Role,
@@ -79,7 +79,7 @@ pub(super) async fn list(
     Ok(sequences)
 }
 
-/// Implements `WriteBlocker::interleave_sequences`.
+/// Implements `CutoverCounters::interleave_sequences`.
 pub(super) async fn interleave(
     host: &MysqlHost,
     work: &WriteBlockRequest,
@@ -103,7 +103,7 @@ pub(super) async fn interleave(
     Ok(())
 }
 
-/// Implements `WriteBlocker::interleave_script`. `SETVAL` takes only constants.
+/// Implements `CutoverCounters::interleave_script`. `SETVAL` takes only constants.
 pub(super) fn script(change: &SeriesChange) -> String {
     let name = &change.sequence.sql_name;
     change.script(&format!(

@@ -78,7 +78,7 @@ async fn below_floors<'a>(
     Ok(behind.collect())
 }
 
-/// Implements `Connector::lagging_counters`.
+/// Implements `Counters::lagging_counters`.
 pub(crate) async fn find_lagging(
     host: &MysqlHost,
     floors: &[CounterFloor<'_>],

@@ -272,7 +272,7 @@ fn object_statements(
     }))
 }
 
-/// Implements `TargetConnector::check_namesakes`. Most namesakes only warn, because an aborted
+/// Implements `TargetSchema::check_namesakes`. Most namesakes only warn, because an aborted
 /// cutover may have created them, and this server may format their definitions differently.
 pub(crate) async fn check_namesakes(
     host: &MysqlHost,

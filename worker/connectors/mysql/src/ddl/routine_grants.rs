@@ -59,7 +59,7 @@ pub(crate) async fn read_grants(
     Ok(Some(grants.collect()))
 }
 
-/// Implements `TargetConnector::check_replacements`.
+/// Implements `TargetSchema::check_replacements`.
 pub(crate) async fn check(
     host: &MysqlHost,
     changes: &[SchemaDifference],

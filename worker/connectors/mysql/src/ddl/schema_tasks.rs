@@ -64,7 +64,7 @@ pub(crate) async fn run_ddl_task(host: &MysqlHost, work: DdlRequest) -> Result<(
             }
             let mut schemas = Vec::from_iter(tables.iter().copied().cloned());
             for table in schemas.iter_mut().filter(|_| work.spec.shares_tables()) {
-                // `Connector::advance_counters` spares the other writers an ALTER TABLE.
+                // `Counters::advance_counters` spares the other writers an ALTER TABLE.
                 table.auto_increment = None;
             }
             let schemas = Vec::from_iter(&schemas);

@@ -21,7 +21,7 @@ use crate::error::SYNTAX_ERROR;
 
 const WRONG_VALUE_FOR_VARIABLE: u16 = 1231;
 
-/// Implements `TargetConnector::sync_access`.
+/// Implements `TargetDdl::sync_access`.
 pub(crate) async fn sync_access(
     host: &MysqlHost,
     request: AccessRequest,
@@ -56,7 +56,7 @@ pub(crate) async fn sync_access(
     Ok(gaps)
 }
 
-/// Implements `TargetConnector::accounts`. No object has an owner here.
+/// Implements `TargetDdl::accounts`. No object has an owner here.
 pub(crate) async fn read_target_accounts(host: &MysqlHost) -> Result<TargetAccounts> {
     let mut session = host.open(Role::Target, SessionUse::Read).await?;
     Ok(TargetAccounts {

@@ -28,7 +28,7 @@ struct Items {
     is_partitioned: bool,
 }
 
-/// Implements `TargetConnector::keep_target_only`.
+/// Implements `TargetSchema::keep_target_only`.
 pub(crate) async fn run_task(
     host: &MysqlHost,
     work: &DdlRequest,

@@ -60,7 +60,7 @@ pub(crate) async fn run_checks(host: &MysqlHost, request: &CheckRequest) -> Vec<
     checks
 }
 
-/// Implements `TargetConnector::check_definers`.
+/// Implements `TargetSchema::check_definers`.
 pub(crate) async fn check_definers(
     host: &MysqlHost,
     plan: &Plan,

@@ -56,7 +56,7 @@ pub(crate) async fn read_identity_markers(host: &MysqlHost) -> Result<DatabaseId
     })
 }
 
-/// Implements `Connector::configured_upstream`.
+/// Implements `ServerObjects::configured_upstream`.
 pub(crate) async fn configured_upstream(host: &MysqlHost) -> Result<Vec<IdentityMarker>> {
     let mut session = host.open(Role::Source, SessionUse::Read).await?;
     let is_configured = match (

@@ -47,7 +47,7 @@ pub(crate) async fn read_write_marker(session: &mut MysqlSession) -> Result<Opti
     Ok(Some(WriteCounters(format!("{counter} since {started}"))))
 }
 
-/// Implements `Connector::checksum_outside_snapshots`. `UPDATE_TIME` would be cheaper, but has whole
+/// Implements `RowQueries::checksum_outside_snapshots`. `UPDATE_TIME` would be cheaper, but has whole
 /// seconds, and MEMORY and CSV tables have none.
 pub(crate) async fn checksum_table(
     host: &MysqlHost,

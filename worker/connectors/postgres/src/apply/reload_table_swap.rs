@@ -757,7 +757,7 @@ fn dependent_objects_query(old: &str, name: &str, new: &str) -> String {
 }
 
 /// Drops the staging schemas whose names start with `prefix`, and outdated types that are no longer
-/// used. Implements `TargetConnector::discard`.
+/// used. Implements `TargetDdl::drop_staging_tables`.
 pub(crate) async fn drop_staging_schemas(session: &mut PgSession, prefix: &str) -> Result<()> {
     let sql = format!(
         "SELECT nspname::text FROM pg_catalog.pg_namespace WHERE starts_with(nspname::text, {})",

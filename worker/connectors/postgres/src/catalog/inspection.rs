@@ -28,7 +28,7 @@ use crate::read::source_write_detection;
 const RESERVED_FOR_OTHERS: u32 = 5;
 
 /// Reads the server's properties, tables and schema objects for planning. Implements
-/// `Connector::inspect`.
+/// `CatalogReader::inspect`.
 pub(crate) async fn inspect(host: &PgEndpoint, role: Role, spec: &JobSpec) -> Result<Inspection> {
     Ok(inspect_with_items(host, role, spec).await?.0)
 }
@@ -56,7 +56,7 @@ pub(crate) async fn inspect_with_items(
     }
 }
 
-/// Reads only the table definitions of a source. Implements `Connector::source_tables`.
+/// Reads only the table definitions of a source. Implements `CatalogReader::source_tables`.
 pub(crate) async fn source_tables(host: &PgEndpoint, spec: &JobSpec) -> Result<Vec<TableSchema>> {
     let mut session = host.open(Role::Source, PgPurpose::Read).await?;
     session.set_search_path(&[&host.schema]).await?;

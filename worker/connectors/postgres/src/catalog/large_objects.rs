@@ -27,7 +27,7 @@ const BLOCK_BYTES: usize = 1 << 20;
 /// The SQLSTATE with which `md5` fails in FIPS mode.
 const INTERNAL_ERROR: &str = "XX000";
 
-/// Implements `Connector::large_objects`.
+/// Implements `LargeObjectSource::list_objects`.
 pub(crate) async fn list_objects(
     session: &mut PgSession,
     range: RangeInclusive<u32>,

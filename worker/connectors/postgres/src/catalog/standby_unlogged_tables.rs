@@ -62,7 +62,7 @@ pub(crate) fn exclude_unlogged(
 }
 
 /// Reports the selected unlogged tables whose rows a standby cannot provide. Implements
-/// `Connector::hidden`.
+/// `Privileges::hidden_objects`.
 pub(crate) async fn unreadable_on_standby(
     host: &PgEndpoint,
     spec: &JobSpec,

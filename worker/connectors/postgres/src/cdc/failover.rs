@@ -29,7 +29,7 @@ enum Succession {
 }
 
 /// Proves that the server continues `history`, and returns its identity. Implements
-/// `CdcSource::continue_history`.
+/// `LogContinuity::continue_history`.
 pub(crate) async fn continue_history(host: &PgEndpoint, history: &SourceHistory) -> Result<String> {
     let expected = SlotIdentity::parse(&history.identity)?;
     let mut session = host.open_new(Role::Source, PgPurpose::Read).await?;
@@ -80,7 +80,7 @@ pub(crate) async fn continue_history(host: &PgEndpoint, history: &SourceHistory)
     Ok(identity.encode())
 }
 
-/// Implements `CdcSource::lineage`.
+/// Implements `LogPositions::lineage`.
 pub(crate) async fn lineage(host: &PgEndpoint, origin: &SourceOrigin) -> Result<Lineage> {
     let expected = SlotIdentity::parse(&origin.start.identity)?;
     let mut session = host.open_new(Role::Source, PgPurpose::Read).await?;

@@ -304,7 +304,7 @@ pub(crate) fn snapshot_age_sql(snapshot: &str) -> String {
 }
 
 /// Returns whether a replicated transaction is visible in `snapshot`. Implements
-/// `CdcSource::is_in`.
+/// `LogPositions::is_in_snapshot`.
 pub(crate) fn snapshot_contains(origin: &SourceTransaction, snapshot: &str) -> Result<bool> {
     let snapshot = XidSnapshot::parse(snapshot)?;
     match u32::try_from(origin.xid) {

@@ -152,7 +152,7 @@ pub(crate) async fn restore_identity_statements(
 }
 
 /// Adds new or recreated tables to the job's publication, and sets their replica identity if
-/// allowed. Implements `CdcSource::publish`.
+/// allowed. Implements `Publications::publish`.
 pub(crate) async fn add_to_publication(
     host: &PgEndpoint,
     job: &JobUid,
@@ -200,7 +200,7 @@ pub(crate) async fn add_to_publication(
 
 /// Removes from the publications of `jobs` the tables that reject UPDATE and DELETE for lack of a
 /// replica identity, and the partitioned tables that publish them. Implements
-/// `CdcSource::unpublish_blocked_tables`.
+/// `Publications::unpublish_blocked_tables`.
 pub(crate) async fn unpublish_blocked_tables(
     host: &PgEndpoint,
     jobs: &BTreeSet<JobUid>,

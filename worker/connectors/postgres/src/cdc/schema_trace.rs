@@ -32,7 +32,7 @@ use crate::connection::session::PgEndpoint;
 /// Number of inspections after which a table that keeps changing is left to the next trace.
 const INSPECTIONS_MAX: u32 = 8;
 
-/// Implements `CdcSource::identify_tables`.
+/// Implements `SchemaTracing::identify_tables`.
 pub(crate) async fn identify_tables(
     host: &PgEndpoint,
     request: &StreamRequest,
@@ -61,7 +61,7 @@ pub(crate) async fn identify_tables(
     Ok(identified)
 }
 
-/// Implements `CdcSource::trace_schema`.
+/// Implements `SchemaTracing::trace_schema`.
 pub(crate) async fn trace_schema(
     host: &PgEndpoint,
     request: &StreamRequest,

@@ -42,7 +42,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const PING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Creates the job's publication and replication slot, and returns the start position for CDC.
-/// Removes both again on failure. Implements `CdcSource::secure`.
+/// Removes both again on failure. Implements `CdcSource::establish_start_position`.
 pub(crate) async fn set_up_replication(
     host: &PgEndpoint,
     mut work: CaptureSetupRequest,
@@ -400,7 +400,7 @@ pub(crate) async fn tear_down_replication(host: &PgEndpoint, job: &JobUid) -> Re
 }
 
 /// Holds a shared advisory lock derived from the slot name, which shows that the job is running
-/// even while the slot is inactive. Returns only on error. Implements `CdcSource::attend`.
+/// even while the slot is inactive. Returns only on error. Implements `Publications::hold_liveness_lock`.
 pub(crate) async fn hold_liveness_lock(host: &PgEndpoint, job: &JobUid) -> Result<()> {
     let mut session = host.open(Role::Source, PgPurpose::Read).await?;
     let lock = format!(
@@ -424,7 +424,7 @@ pub(crate) fn has_running_job_sql(slot: &str) -> String {
 }
 
 /// Lists Sterna's replication slots and publications in this database, with the WAL that each
-/// retains. Implements `CdcSource::kept`.
+/// retains. Implements `Publications::list_slots`.
 pub(crate) async fn list_slots(host: &PgEndpoint) -> Result<Vec<CdcResource>> {
     let mut session = host.open(Role::Source, PgPurpose::Read).await?;
     let sql = format!(

@@ -24,7 +24,7 @@ use crate::read::reader;
 const KEYS_MAX: usize = 500;
 
 /// Opens a repeatable-read transaction from which rows can be fetched, and returns its snapshot and
-/// LSN. Implements `CdcSource::hold`.
+/// LSN. Implements `CdcSource::open_lookup_snapshot`.
 pub(crate) async fn hold_snapshot(host: &PgEndpoint) -> Result<LookupSnapshot> {
     let mut session = host.open(Role::Source, PgPurpose::Read).await?;
     let begin = "BEGIN TRANSACTION ISOLATION LEVEL REPEATABLE READ READ ONLY";

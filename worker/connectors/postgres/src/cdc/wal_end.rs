@@ -16,7 +16,7 @@ pub(crate) async fn current_wal_end(host: &PgEndpoint) -> Result<Position> {
 }
 
 /// Returns [`current_wal_end`] to a job that has a replication slot. Implements
-/// `CdcSource::log_end`.
+/// `LogPositions::log_end`.
 pub(crate) async fn followed_wal_end(host: &PgEndpoint) -> Result<Position> {
     let mut session = host.open(Role::Source, PgPurpose::Load).await?;
     failover_slots::ensure_not_demoted(host, &mut session).await?;
@@ -24,7 +24,7 @@ pub(crate) async fn followed_wal_end(host: &PgEndpoint) -> Result<Position> {
 }
 
 /// Returns a position after every visible commit, without writing to the WAL. Implements
-/// `CdcSource::written_end`.
+/// `LogPositions::written_end`.
 pub(crate) async fn written_wal_end(host: &PgEndpoint) -> Result<Position> {
     let mut session = host.open(Role::Source, PgPurpose::Read).await?;
     failover_slots::ensure_not_demoted(host, &mut session).await?;

@@ -52,7 +52,7 @@ pub(crate) async fn open_transactions(
 }
 
 /// Describes the open transactions or lock holders for which the job is waiting, if any. Implements
-/// `Connector::waits_for`.
+/// `RowQueries::describe_blockers`.
 pub(crate) async fn describe_blockers(
     host: &PgEndpoint,
     waiting: WaitCondition,

@@ -35,8 +35,8 @@ use connector_base::api::write_block::{
 };
 use connector_base::shared::fault_injection;
 use connector_base::{
-    CutoverRole, ExternalWrites, Result, Role, WriteBaselineRequest, WriteBlockRequest,
-    WriteBlocker,
+    CutoverCounters, CutoverRole, ExternalWrites, Result, Role, WriteBaselineRequest,
+    WriteBlockRequest, WriteBlocker,
 };
 use serde::Deserialize;
 use tokio::time::{Instant, sleep};
@@ -71,7 +71,7 @@ const IS_WRITE_LOCK: &str = "l.locktype = 'relation' AND l.granted AND l.mode IN
      pg_catalog.pg_database WHERE datname = current_database())";
 
 /// Sets REPLICA IDENTITY FULL on the tables that have no primary key. Implements
-/// `CdcSource::identify`.
+/// `Publications::enable_full_row_logging`.
 pub(crate) async fn set_full_identity(host: &PgEndpoint, tables: &[TableSchema]) -> Result<()> {
     let mut session = host.open_new(Role::Source, PgPurpose::Ddl).await?;
     for table in tables
@@ -556,7 +556,7 @@ async fn list_write_blocks(host: &PgEndpoint, role: Role) -> Result<WriteBlockLi
 
 #[async_trait]
 impl WriteBlocker for Postgres {
-    async fn findings(&self, work: &WriteBlockRequest, role: CutoverRole) -> Vec<Check> {
+    async fn run_prechecks(&self, work: &WriteBlockRequest, role: CutoverRole) -> Vec<Check> {
         readiness_checks::run_cutover_checks(&self.host, work, &self.block_scope, role).await
     }
 
@@ -567,36 +567,12 @@ impl WriteBlocker for Postgres {
         Ok(started.elapsed())
     }
 
-    async fn gates(&self, role: Role) -> Result<WriteBlockListing> {
-        list_write_blocks(&self.host, role).await
+    async fn covering_gates(&self, role: Role) -> Result<WriteBlockListing> {
+        self.gates(role).await
     }
 
-    async fn overlaps(&self, work: &WriteBlockRequest, other: &str) -> Result<bool> {
-        let mut session = open_session(&self.host, work).await?;
-        let prefix = quote_literal(&format!("{BLOCK_TRIGGER_PREFIX}{other}"));
-        // The bit 4 of `tgtype` stands for INSERT.
-        let sql = format!(
-            "SELECT name, pg_get_triggerdef(g.oid) FROM unnest({}) u(name) JOIN pg_catalog.pg_trigger g ON \
-             tgrelid = to_regclass(name)::oid WHERE strpos(tgname, {prefix}) = 1 AND (tgtype & 4) <> 0",
-            table_names_array(&self.host, &work.tables)
-        );
-        let rows = session.rows(&sql).await?.into_iter();
-        let triggers =
-            BTreeMap::from_iter(rows.filter_map(|mut row| row[0].take().zip(row[1].take())));
-        let marks = [" ROW WHEN ", " EXECUTE "];
-        let queries = self
-            .block_scope
-            .overlap_queries(&work.tables, marks, |table| {
-                let name = qualified(self.host.schema_of(table.schema.as_deref()), &table.name);
-                let trigger = triggers.get(&name)?.clone();
-                Some((name, trigger))
-            });
-        for sql in queries {
-            if session.scalar(&sql).await?.is_some() {
-                return Ok(true);
-            }
-        }
-        Ok(false)
+    async fn gates(&self, role: Role) -> Result<WriteBlockListing> {
+        list_write_blocks(&self.host, role).await
     }
 
     async fn install(&self, work: &WriteBlockRequest, closed: bool) -> Result<Duration> {
@@ -612,6 +588,10 @@ impl WriteBlocker for Postgres {
 
     async fn raise_fencing_token(&self, work: &WriteBlockRequest) -> Result<()> {
         raise_token(&self.host, work).await
+    }
+
+    async fn still_guarded(&self, _: &WriteBlockRequest) -> Result<()> {
+        Ok(())
     }
 
     async fn close(&self, work: &WriteBlockRequest) -> Result<()> {
@@ -648,6 +628,49 @@ impl WriteBlocker for Postgres {
         drop_idle_triggers(&self.host, work).await
     }
 
+    async fn overlaps(&self, work: &WriteBlockRequest, other: &str) -> Result<bool> {
+        let mut session = open_session(&self.host, work).await?;
+        let prefix = quote_literal(&format!("{BLOCK_TRIGGER_PREFIX}{other}"));
+        // The bit 4 of `tgtype` stands for INSERT.
+        let sql = format!(
+            "SELECT name, pg_get_triggerdef(g.oid) FROM unnest({}) u(name) JOIN pg_catalog.pg_trigger g ON \
+             tgrelid = to_regclass(name)::oid WHERE strpos(tgname, {prefix}) = 1 AND (tgtype & 4) <> 0",
+            table_names_array(&self.host, &work.tables)
+        );
+        let rows = session.rows(&sql).await?.into_iter();
+        let triggers =
+            BTreeMap::from_iter(rows.filter_map(|mut row| row[0].take().zip(row[1].take())));
+        let marks = [" ROW WHEN ", " EXECUTE "];
+        let queries = self
+            .block_scope
+            .overlap_queries(&work.tables, marks, |table| {
+                let name = qualified(self.host.schema_of(table.schema.as_deref()), &table.name);
+                let trigger = triggers.get(&name)?.clone();
+                Some((name, trigger))
+            });
+        for sql in queries {
+            if session.scalar(&sql).await?.is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    async fn new_write_baseline(
+        &self,
+        work: &WriteBaselineRequest,
+        baseline: Option<&str>,
+    ) -> Result<Option<String>> {
+        target_write_detection::take_baseline(&self.host, work, baseline).await
+    }
+
+    async fn external_writes(&self, work: &WriteBlockRequest) -> Result<ExternalWrites> {
+        target_write_detection::detect_external_writes(&self.host, work).await
+    }
+}
+
+#[async_trait]
+impl CutoverCounters for Postgres {
     async fn key_generators(&self, work: &WriteBlockRequest) -> Result<Vec<KeyGenerator>> {
         sequences::read_key_generators(&self.host, work).await
     }
@@ -676,11 +699,15 @@ impl WriteBlocker for Postgres {
         shard_sequences::script(change)
     }
 
-    async fn numbers(&self, work: &WriteBlockRequest) -> Result<Vec<SequenceValue>> {
+    async fn counter_values(&self, work: &WriteBlockRequest) -> Result<Vec<SequenceValue>> {
         sequences::read_next_values(&self.host, work).await
     }
 
-    async fn raise(&self, work: &WriteBlockRequest, numbers: &[SequenceValue]) -> Result<()> {
+    async fn raise_counters(
+        &self,
+        work: &WriteBlockRequest,
+        numbers: &[SequenceValue],
+    ) -> Result<()> {
         sequences::advance_to_values(
             &self.host,
             work,
@@ -719,17 +746,5 @@ impl WriteBlocker for Postgres {
             ValueOrigin::Mirror,
         )
         .await
-    }
-
-    async fn watch(
-        &self,
-        work: &WriteBaselineRequest,
-        baseline: Option<&str>,
-    ) -> Result<Option<String>> {
-        target_write_detection::take_baseline(&self.host, work, baseline).await
-    }
-
-    async fn others(&self, work: &WriteBlockRequest) -> Result<ExternalWrites> {
-        target_write_detection::detect_external_writes(&self.host, work).await
     }
 }

@@ -27,7 +27,7 @@ use crate::load::metadata_tables;
 /// indefinitely.
 const LONG_TRANSACTION_SECONDS: u32 = 10;
 
-/// Runs the cutover readiness checks for one side. Implements `WriteBlocker::findings`.
+/// Runs the cutover readiness checks for one side. Implements `WriteBlocker::run_prechecks`.
 pub(crate) async fn run_cutover_checks(
     host: &PgEndpoint,
     work: &WriteBlockRequest,

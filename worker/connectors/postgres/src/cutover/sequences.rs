@@ -62,7 +62,7 @@ async fn list_sequences(
     query_as(session, &sql).await
 }
 
-/// Returns the next value of each of the job's sequences. Implements `WriteBlocker::numbers`.
+/// Returns the next value of each of the job's sequences. Implements `CutoverCounters::counter_values`.
 pub(crate) async fn read_next_values(
     host: &PgEndpoint,
     work: &WriteBlockRequest,
@@ -91,7 +91,7 @@ pub(crate) async fn read_next_values(
     Ok(numbers)
 }
 
-/// Describes the sequences of the tables' columns. Implements `WriteBlocker::key_generators`.
+/// Describes the sequences of the tables' columns. Implements `CutoverCounters::key_generators`.
 pub(crate) async fn read_key_generators(
     host: &PgEndpoint,
     work: &WriteBlockRequest,
@@ -153,8 +153,8 @@ pub(super) enum ValueOrigin {
     Counters,
 }
 
-/// Advances the job's sequences to the given values. Implements `WriteBlocker::raise` and
-/// `WriteBlocker::continue_counters`.
+/// Advances the job's sequences to the given values. Implements `CutoverCounters::raise_counters` and
+/// `CutoverCounters::continue_counters`.
 pub(crate) async fn advance_to_values(
     host: &PgEndpoint,
     work: &WriteBlockRequest,

@@ -152,7 +152,7 @@ async fn own_write_count(
 
 /// Returns a new serialized baseline, or `None` if the stored one is still valid or monitoring is
 /// unavailable. A reload changes table OIDs and therefore needs a new baseline. Implements
-/// `WriteBlocker::watch`.
+/// `WriteBlocker::new_write_baseline`.
 pub(crate) async fn take_baseline(
     host: &PgEndpoint,
     work: &WriteBaselineRequest,
@@ -187,7 +187,7 @@ pub(crate) async fn take_baseline(
 }
 
 /// Reports whether other sessions have written to the job's tables since the baseline. Implements
-/// `WriteBlocker::others`.
+/// `WriteBlocker::external_writes`.
 pub(crate) async fn detect_external_writes(
     host: &PgEndpoint,
     work: &WriteBlockRequest,

@@ -68,7 +68,7 @@ pub(crate) async fn create_foreign_keys(ddl: &mut DdlSession, tables: &[TablePla
     add_keys(ddl, tables, true).await
 }
 
-/// Implements `TargetConnector::alter_foreign_keys`.
+/// Implements `TargetDdl::alter_foreign_keys`.
 pub(crate) async fn alter_foreign_keys(
     host: &PgEndpoint,
     work: &DdlRequest,
@@ -142,7 +142,7 @@ async fn validate_keys(host: &PgEndpoint, tables: &[TablePlan]) -> Result<()> {
     Err(Error::permanent(Code::SchemaDiffers, what))
 }
 
-/// Implements `TargetConnector::fires_triggers`.
+/// Implements `TargetDdl::fires_triggers`.
 pub(crate) async fn fires_triggers(host: &PgEndpoint) -> Result<bool> {
     let mut session = host.open(Role::Target, PgPurpose::Read).await?;
     match session
@@ -155,7 +155,7 @@ pub(crate) async fn fires_triggers(host: &PgEndpoint) -> Result<bool> {
     }
 }
 
-/// Implements `TargetConnector::parent_tables`.
+/// Implements `TargetSchema::parent_tables`.
 pub(crate) async fn parent_tables(
     host: &PgEndpoint,
     names: &[TableRef],
@@ -292,7 +292,7 @@ fn skips_validation(sql: &str) -> bool {
 }
 
 /// Describes each planned foreign key that could not be created or validated. Implements
-/// `TargetConnector::broken_keys`.
+/// `TargetSchema::broken_keys`.
 pub(crate) async fn describe_broken_keys(
     host: &PgEndpoint,
     tables: &[TablePlan],

@@ -82,7 +82,7 @@ async fn find_views(host: &PgEndpoint, request: &ViewRefresh) -> Result<Vec<Mate
     Ok(views)
 }
 
-/// Implements `Connector::refresh_views`.
+/// Implements `ServerObjects::refresh_views`.
 pub(crate) async fn refresh(host: &PgEndpoint, request: &ViewRefresh) -> Result<Vec<Item>> {
     let (views, mut outdated) = (find_views(host, request).await?, Vec::<Item>::new());
     if views.is_empty() {

@@ -123,7 +123,7 @@ fn cancel_autovacuum_sql(session: &PgSession, work: &DdlRequest) -> String {
     format!("SELECT set_config('deadlock_timeout', '20', false) WHERE {is_permitted}; ")
 }
 
-/// Runs one DDL task on the target. Implements `TargetConnector::define`.
+/// Runs one DDL task on the target. Implements `TargetDdl::define`.
 pub(crate) async fn run_ddl_task(
     host: &PgEndpoint,
     mut work: DdlRequest,

@@ -3,7 +3,9 @@
 //! What is missing is created in the job's default schema. An existing `citext` may be in any schema.
 
 use common::plan::TablePlan;
+use common::plan::mapping::casts;
 use common::schema::{Column, Engine, TableSchema};
+use common::spec::job::JobSpec;
 use connector_base::Result;
 use connector_base::api::table_alteration::SchemaAlteration;
 
@@ -25,10 +27,12 @@ fn needs_citext(table: &TablePlan) -> bool {
     has_type(&table.target) && !has_type(&table.source)
 }
 
-/// Returns whether a table of another engine gets an enum type, unless its columns are cast.
-pub(crate) fn needs_enum_type(source: &TableSchema) -> bool {
+/// Returns whether a table of another engine gets an enum type.
+pub(crate) fn needs_enum_type(source: &TableSchema, spec: &JobSpec) -> bool {
     let dialect = Engine::Postgres.dialect();
-    source.columns.iter().any(|column| {
+    let origin = casts::find_origin(spec, source);
+    let is_uncast = |column: &&Column| casts::find_cast(spec, &origin, column).is_none();
+    source.columns.iter().filter(is_uncast).any(|column| {
         let mapped = dialect.column(source, &[], column);
         let mapped = mapped.map(|(canonical, name)| Column::new(&column.name, &name, canonical));
         mapped.is_some_and(|mapped| dialect.create_type(&mapped).is_some())

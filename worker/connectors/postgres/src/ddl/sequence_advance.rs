@@ -199,7 +199,7 @@ async fn floor_queries(
     Ok(columns.into_iter().filter_map(with_query).collect())
 }
 
-/// Implements `Connector::lagging_counters`.
+/// Implements `Counters::lagging_counters`.
 pub(crate) async fn find_lagging(
     host: &PgEndpoint,
     floors: &[CounterFloor<'_>],
@@ -210,7 +210,7 @@ pub(crate) async fn find_lagging(
     read_lags(&mut session, &queries).await
 }
 
-/// Implements `Connector::advance_counters`.
+/// Implements `Counters::advance_counters`.
 pub(crate) async fn advance_to_floors(
     host: &PgEndpoint,
     floors: &[CounterFloor<'_>],
@@ -220,7 +220,7 @@ pub(crate) async fn advance_to_floors(
     advance_lagging(&mut session, &queries).await
 }
 
-/// Implements `Connector::sequence_states`.
+/// Implements `ServerObjects::sequence_states`.
 pub(crate) async fn read_states(
     host: &PgEndpoint,
     role: Role,
@@ -242,7 +242,7 @@ pub(crate) async fn read_states(
     Ok(states)
 }
 
-/// Implements `Connector::advance_sequences`.
+/// Implements `ServerObjects::advance_sequences`.
 pub(crate) async fn advance_named(
     host: &PgEndpoint,
     role: Role,

@@ -19,7 +19,7 @@ use crate::catalog::hypertables;
 use crate::catalog::tables::ATTACH_SEPARATOR;
 use crate::connection::quote::{ident, idents, qualified, quote_literal};
 
-/// Returns all DDL statements of a plan in execution order. Implements `TargetConnector::ddl`.
+/// Returns all DDL statements of a plan in execution order. Implements `TargetDdl::ddl`.
 pub(crate) fn plan_statements(plan: &Plan, default_schema: &str) -> Vec<String> {
     let same_engine = plan.source.engine == Engine::Postgres;
     let tables = &plan.tables;

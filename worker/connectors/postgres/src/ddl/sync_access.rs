@@ -35,7 +35,7 @@ const ROLE_CONFLICTS: [&str; 2] = ["XX000", UNIQUE_VIOLATION];
 /// Maximum number of objects tried in a rehearsal. Each holds locks until the rollback.
 const REHEARSED_OBJECTS_MAX: usize = 1_000;
 
-/// Implements `TargetConnector::sync_access`.
+/// Implements `TargetDdl::sync_access`.
 pub(crate) async fn sync_access(
     host: &PgEndpoint,
     request: AccessRequest,
@@ -70,7 +70,7 @@ pub(crate) async fn sync_access(
     outcome.map(|()| sync.gaps)
 }
 
-/// Implements `TargetConnector::accounts`.
+/// Implements `TargetDdl::accounts`.
 pub(crate) async fn read_accounts(host: &PgEndpoint) -> Result<TargetAccounts> {
     let mut session = host.open(Role::Target, PgPurpose::Read).await?;
     let sql = format!(

@@ -19,7 +19,7 @@ use crate::connection::version::Feature;
 const MEMBERSHIPS: &str = "pg_publication_rel r JOIN pg_publication p ON p.oid = r.prpubid AND \
      p.pubname !~ '^sterna_[0-9a-f]{32}$'";
 
-/// Implements `TargetConnector::keep_target_only`.
+/// Implements `TargetSchema::keep_target_only`.
 pub(crate) async fn run_task(
     ddl: &mut DdlSession,
     work: &DdlRequest,

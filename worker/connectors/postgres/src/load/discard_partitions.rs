@@ -1,5 +1,5 @@
 //! Deletes the rows of committed partitions from the target, so that they can be copied again.
-//! Implements `TargetConnector::discard_partitions`.
+//! Implements `BulkLoader::discard_partitions`.
 
 use common::base::limits;
 use common::protocol::snapshot_task::OutdatedPartitions;

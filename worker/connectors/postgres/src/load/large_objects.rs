@@ -30,7 +30,7 @@ const OBJECTS_PER_QUERY: usize = 200;
 /// Size of each later chunk, and the approximate limit for the combined first chunks of one query.
 const CHUNK_BYTES: usize = 2 << 20;
 
-/// Reads the next large object chunks after position `from`. Implements `Connector::pieces`.
+/// Reads the next large object chunks after position `from`. Implements `LargeObjectSource::read_chunks`.
 pub(crate) async fn read_chunks(
     session: &mut PgSession,
     from: LargeObjectCursor,
@@ -88,7 +88,7 @@ pub(crate) async fn read_chunks(
     Ok(chunks)
 }
 
-/// Implements `Connector::copied_large_objects`.
+/// Implements `LargeObjectSource::copied_large_objects`.
 pub(crate) async fn copied_by(
     host: &PgEndpoint,
     job: &JobUid,

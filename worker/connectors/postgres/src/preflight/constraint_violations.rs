@@ -16,7 +16,7 @@ use crate::connection::session::{PgEndpoint, PgSession};
 use crate::ddl::required_types;
 
 /// Counts the source rows that would violate a constraint on the target. Implements
-/// `Connector::check_rows`.
+/// `RowQueries::check_rows`.
 pub(crate) async fn check_rows(
     host: &PgEndpoint,
     mut tables: Vec<TableSchema>,

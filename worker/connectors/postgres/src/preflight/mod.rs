@@ -31,7 +31,7 @@ use self::check_context::{PostgresChecker, open_check_session};
 use crate::connection::managed_services::Hosting;
 use crate::connection::session::PgEndpoint;
 
-/// Runs all preflight checks for the server's role in the job. Implements `Connector::check`.
+/// Runs all preflight checks for the server's role in the job. Implements `CatalogReader::check`.
 pub(crate) async fn run_preflight(host: &PgEndpoint, request: &CheckRequest) -> Vec<Check> {
     let scope = match request.role {
         Role::Source => CheckScope::Source,

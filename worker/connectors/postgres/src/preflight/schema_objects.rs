@@ -160,7 +160,7 @@ async fn try_create_objects<'a>(
     Ok(refused)
 }
 
-/// Implements `Connector::irrevocable_privileges`. The bootstrap superuser owns the objects of a
+/// Implements `Privileges::irrevocable_privileges`. The bootstrap superuser owns the objects of a
 /// trusted extension that another role creates.
 pub(crate) async fn irrevocable_privileges(
     host: &PgEndpoint,

@@ -108,7 +108,7 @@ async fn table_schemas(checker: &mut PostgresChecker<'_>) -> Result<BTreeSet<Str
         let schema = host.schema_of(table.schema.as_deref()).to_owned();
         if !filled.contains(&vec![schema.clone(), table.name.clone()]) {
             schemas.insert(schema);
-            if is_translated && required_types::needs_enum_type(table) {
+            if is_translated && required_types::needs_enum_type(table, &request.spec) {
                 schemas.insert(host.schema.clone());
             }
         }

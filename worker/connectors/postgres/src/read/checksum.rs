@@ -15,7 +15,7 @@ use crate::connection::session::{PgEndpoint, PgPurpose};
 use crate::connection::version::Feature;
 
 /// Returns the server-side checksum of the requested key ranges, or `None` if it is unavailable.
-/// Implements `Connector::fold`.
+/// Implements `RowQueries::checksum`.
 pub(crate) async fn compute_checksum(
     host: &PgEndpoint,
     request: &ReadRequest,

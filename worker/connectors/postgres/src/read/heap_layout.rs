@@ -20,7 +20,7 @@ const READS_PER_PAGE_MAX: u32 = 2;
 /// SQL expression for the current page count of the `pg_class` row `c`. It needs no statistics.
 const PAGE_COUNT: &str = "pg_relation_size(c.oid) / current_setting('block_size')::int8";
 
-/// Implements `Connector::heap_layout` with one query.
+/// Implements `RowQueries::heap_layout` with one query.
 pub(crate) async fn inspect_heap(
     session: &mut PgSession,
     host: &PgEndpoint,

@@ -11,7 +11,7 @@ use crate::connection::version::Feature;
 /// Correlation between a column's order and the physical order below which the column is scattered.
 const CORRELATION_MIN: f64 = 0.9;
 
-/// Implements `Connector::key_properties`.
+/// Implements `RowQueries::key_properties`.
 pub(crate) async fn read(host: &PgEndpoint, table: &TableSchema) -> Result<KeyProperties> {
     let mut session = host.open(Role::Source, PgPurpose::Read).await?;
     let sql = properties_query(

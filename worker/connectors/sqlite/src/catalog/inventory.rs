@@ -12,7 +12,7 @@ const OWN_TABLES: [&str; 7] = [
     "changes", "fence", "follow", "gate", "ledger", "log", "numbered",
 ];
 
-/// Implements `Connector::enumerate`. Constraints are part of a table's statement.
+/// Implements `CatalogReader::enumerate`. Constraints are part of a table's statement.
 pub(crate) async fn enumerate(session: &mut SqliteSession) -> Result<Vec<CatalogEntry>> {
     let sql = "SELECT type, name, name FROM pragma_table_list WHERE schema = 'main' UNION ALL \
                SELECT type, name, tbl_name FROM sqlite_master WHERE type NOT IN ('table', 'view') \

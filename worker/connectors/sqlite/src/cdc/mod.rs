@@ -442,7 +442,7 @@ pub(crate) async fn capturing_jobs(path: &Path) -> Result<Vec<JobUid>> {
     Ok(jobs)
 }
 
-/// Implements `CdcSource::lineage`. Only the change table identifies a file, and it can be dropped.
+/// Implements `LogPositions::lineage`. Only the change table identifies a file, and it can be dropped.
 pub(crate) async fn lineage(path: &Path, origin: &SourceOrigin) -> Result<Lineage> {
     let mut session = open_session(path, OpenMode::Read).await?;
     let others = format!("SELECT count(*) FROM {JOBS_TABLE} WHERE identity <> ?");

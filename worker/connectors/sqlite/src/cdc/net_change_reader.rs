@@ -5,7 +5,7 @@
 //!
 //! A key existed before the range unless its first entry is an insert. A row whose key changed is
 //! emitted as one update from its first key to its last. Such updates take effect together; see
-//! `Dialect::logs_net_changes`.
+//! `ServerBehavior::logs_net_changes`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

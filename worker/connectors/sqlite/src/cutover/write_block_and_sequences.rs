@@ -13,14 +13,19 @@ use common::base::error_code::{Code, ErrorClass};
 use common::base::id::TableNo;
 use common::base::limits;
 use common::cutover::block_scope::{BlockScope, trigger_condition};
+use common::cutover::key_generators::KeyGenerator;
+use common::cutover::shard_sequences::{SeriesChange, ShardSequence};
 use common::cutover::{SequenceValue, WriteBlockMethod};
 use common::plan::preflight_result::{Check, CheckScope};
 use common::schema::{TableRef, TableSchema};
 use connector_base::api::write_block::{
-    BLOCK_TRIGGER_PREFIX, InstalledWriteBlock, WriteBlockListing,
+    BLOCK_TRIGGER_PREFIX, ChildTable, InstalledWriteBlock, WriteBlockListing,
 };
 use connector_base::shared::preflight::check_result_builders::{check_not_run, format_name_list};
-use connector_base::{CutoverRole, ExternalWrites, Result, Role, WriteBlockRequest, WriteBlocker};
+use connector_base::{
+    CutoverCounters, CutoverRole, ExternalWrites, Result, Role, WriteBaselineRequest,
+    WriteBlockRequest, WriteBlocker,
+};
 
 use crate::SqliteConnector;
 use crate::catalog::inspection;
@@ -484,7 +489,7 @@ async fn list_write_blocks(session: &mut SqliteSession) -> Result<Vec<InstalledW
 
 #[async_trait]
 impl WriteBlocker for SqliteConnector {
-    async fn findings(&self, work: &WriteBlockRequest, role: CutoverRole) -> Vec<Check> {
+    async fn run_prechecks(&self, work: &WriteBlockRequest, role: CutoverRole) -> Vec<Check> {
         let privileges = match self.require_writable(&self.path).await {
             Ok(()) if work.stop == WriteBlockMethod::ReadOnly => {
                 let why = "SQLite cannot make a database read-only for other processes";
@@ -538,6 +543,14 @@ impl WriteBlocker for SqliteConnector {
         checks
     }
 
+    async fn time_round_trip(&self, work: &WriteBlockRequest) -> Result<Duration> {
+        self.fencing_token(work).await.map(|_| Duration::ZERO)
+    }
+
+    async fn covering_gates(&self, role: Role) -> Result<WriteBlockListing> {
+        self.gates(role).await
+    }
+
     async fn gates(&self, role: Role) -> Result<WriteBlockListing> {
         if !self.exists().await? {
             return Ok(WriteBlockListing::Known(Vec::new()));
@@ -546,29 +559,6 @@ impl WriteBlocker for SqliteConnector {
         let gates = list_write_blocks(&mut session).await;
         session.close().await;
         gates.map(WriteBlockListing::Known)
-    }
-
-    async fn overlaps(&self, work: &WriteBlockRequest, other: &str) -> Result<bool> {
-        let mut session = open_session(&self.path, work).await?;
-        let pattern = format!("{BLOCK_TRIGGER_PREFIX}{other}_*_i");
-        let sql = "SELECT lower(tbl_name), sql FROM sqlite_master WHERE name GLOB ?";
-        let mut triggers = BTreeMap::<String, String>::new();
-        for row in session.query(sql, args([&pattern])).await? {
-            triggers.insert(cell(&row, 0)?, cell(&row, 1)?);
-        }
-        let marks = [" WHEN ", " AND (SELECT closed "];
-        let queries = self
-            .block_scope
-            .overlap_queries(&work.tables, marks, |table| {
-                let trigger = triggers.get(&table.name.to_ascii_lowercase())?;
-                Some((quote(&table.name), trigger.clone()))
-            });
-        for sql in queries {
-            if session.query_row(&sql, args([])).await?.is_some() {
-                return Ok(true);
-            }
-        }
-        Ok(false)
     }
 
     async fn install(&self, work: &WriteBlockRequest, closed: bool) -> Result<Duration> {
@@ -598,6 +588,10 @@ impl WriteBlocker for SqliteConnector {
         raised
     }
 
+    async fn still_guarded(&self, _: &WriteBlockRequest) -> Result<()> {
+        Ok(())
+    }
+
     async fn close(&self, work: &WriteBlockRequest) -> Result<()> {
         if !work.stop.is_triggers() {
             return wait_for_writer(&self.path, work).await;
@@ -625,6 +619,10 @@ impl WriteBlocker for SqliteConnector {
         Ok(columns)
     }
 
+    async fn unlisted_children(&self, _: &WriteBlockRequest) -> Result<Vec<ChildTable>> {
+        Ok(Vec::new())
+    }
+
     async fn open(&self, work: &WriteBlockRequest) -> Result<()> {
         set_blocked(&self.path, work, &self.block_scope, false)
             .await
@@ -642,15 +640,38 @@ impl WriteBlocker for SqliteConnector {
         dropped
     }
 
-    async fn numbers(&self, work: &WriteBlockRequest) -> Result<Vec<SequenceValue>> {
-        read_sequences(&self.path, work).await
+    async fn overlaps(&self, work: &WriteBlockRequest, other: &str) -> Result<bool> {
+        let mut session = open_session(&self.path, work).await?;
+        let pattern = format!("{BLOCK_TRIGGER_PREFIX}{other}_*_i");
+        let sql = "SELECT lower(tbl_name), sql FROM sqlite_master WHERE name GLOB ?";
+        let mut triggers = BTreeMap::<String, String>::new();
+        for row in session.query(sql, args([&pattern])).await? {
+            triggers.insert(cell(&row, 0)?, cell(&row, 1)?);
+        }
+        let marks = [" WHEN ", " AND (SELECT closed "];
+        let queries = self
+            .block_scope
+            .overlap_queries(&work.tables, marks, |table| {
+                let trigger = triggers.get(&table.name.to_ascii_lowercase())?;
+                Some((quote(&table.name), trigger.clone()))
+            });
+        for sql in queries {
+            if session.query_row(&sql, args([])).await?.is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
-    async fn raise(&self, work: &WriteBlockRequest, numbers: &[SequenceValue]) -> Result<()> {
-        advance_sequences(&self.path, work, numbers).await
+    async fn new_write_baseline(
+        &self,
+        _: &WriteBaselineRequest,
+        _: Option<&str>,
+    ) -> Result<Option<String>> {
+        Ok(None)
     }
 
-    async fn others(&self, work: &WriteBlockRequest) -> Result<ExternalWrites> {
+    async fn external_writes(&self, work: &WriteBlockRequest) -> Result<ExternalWrites> {
         let mut session = open_session(&self.path, work).await?;
         let shut = is_blocked(&mut session, work).await;
         session.close().await;
@@ -661,6 +682,57 @@ impl WriteBlocker for SqliteConnector {
                 "SQLite does not record which process wrote to a database".to_owned(),
             )
         })
+    }
+}
+
+#[async_trait]
+impl CutoverCounters for SqliteConnector {
+    async fn key_generators(&self, work: &WriteBlockRequest) -> Result<Vec<KeyGenerator>> {
+        Ok(KeyGenerator::for_auto_increment(&work.tables, 1, 1))
+    }
+
+    async fn auto_increment_series(&self) -> Result<Option<(u64, u64)>> {
+        Ok(Some((1, 1)))
+    }
+
+    async fn shard_sequences(&self, _: Role, _: &[TableSchema]) -> Result<Vec<ShardSequence>> {
+        Ok(Vec::new())
+    }
+
+    async fn interleave_sequences(&self, _: &WriteBlockRequest, _: &[SeriesChange]) -> Result<()> {
+        Ok(())
+    }
+
+    fn interleave_script(&self, _: &SeriesChange) -> String {
+        String::new()
+    }
+
+    async fn counter_values(&self, work: &WriteBlockRequest) -> Result<Vec<SequenceValue>> {
+        read_sequences(&self.path, work).await
+    }
+
+    async fn raise_counters(
+        &self,
+        work: &WriteBlockRequest,
+        numbers: &[SequenceValue],
+    ) -> Result<()> {
+        advance_sequences(&self.path, work, numbers).await
+    }
+
+    async fn continue_counters(
+        &self,
+        work: &WriteBlockRequest,
+        numbers: &[SequenceValue],
+    ) -> Result<()> {
+        self.raise_counters(work, numbers).await
+    }
+
+    async fn reset_counters(
+        &self,
+        work: &WriteBlockRequest,
+        numbers: &[SequenceValue],
+    ) -> Result<()> {
+        self.continue_counters(work, numbers).await
     }
 }
 

@@ -584,7 +584,7 @@ fn create_index_sql(table: &TableSchema, index: &Index) -> String {
     )
 }
 
-/// Implements `Connector::advance_counters`.
+/// Implements `Counters::advance_counters`.
 pub(crate) async fn advance_to_floors(
     session: &mut SqliteSession,
     floors: &[CounterFloor<'_>],

@@ -355,7 +355,7 @@ impl<'a> ApplyBuffer<'a> {
             return Err(self.session.table_error(no, error));
         }
         if !batch.unknown.is_empty() {
-            Box::pin(self.ensure_snapshot(source.followable()?)).await?;
+            Box::pin(self.ensure_snapshot(source.change_log()?)).await?;
         }
         let is_last = !batch.rows.is_full();
         self.prepare_unordered(&batch).await?;
@@ -678,7 +678,7 @@ impl<'a> ApplyBuffer<'a> {
     /// Copies rows that entered their table's filter through an update that omitted some values.
     async fn copy_entered_rows(&mut self, keys: Vec<(TableNo, Vec<RowKey>)>) -> Result<()> {
         let connector = self.ctx.source()?;
-        let source = connector.followable()?;
+        let source = connector.change_log()?;
         if let Some(snapshot) = self.rereader.open_snapshot(source).await? {
             self.rereader.switch_snapshot(snapshot);
             source.log_end().await?;

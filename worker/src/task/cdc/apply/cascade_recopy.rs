@@ -60,7 +60,9 @@ async fn copy_matching_rows(
         }
     }
     let values = to_batch(values.len(), [&values]);
-    let mut reader = source.having(request, &key.key.columns, &values).await?;
+    let mut reader = source
+        .search_rows(request, &key.key.columns, &values)
+        .await?;
     while let Some(read) = reader.next().await? {
         let updates = to_rows(&table.transform_rows(read)?)
             .map(|row| (row.clone(), row))

@@ -40,7 +40,7 @@ const TRACKED_VALUES_MAX: usize = 2_000_000;
 /// Returns the foreign keys whose actions the source does not log, and the job reproduces.
 pub(crate) async fn unlogged_cascades(ctx: &TaskContext, tables: &[TablePlan]) -> Result<Cascades> {
     let cascades = Cascades::of(tables);
-    if cascades.keys().is_empty() || ctx.source()?.followable()?.logs_cascades().await? {
+    if cascades.keys().is_empty() || ctx.source()?.change_log()?.logs_cascades().await? {
         return Ok(Cascades::default());
     }
     let plan = ctx.plan()?;

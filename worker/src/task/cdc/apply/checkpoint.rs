@@ -280,7 +280,7 @@ pub(crate) async fn open_for_spooling(
     );
     if !spool::is_open(stored.lanes.get(&SPOOL_HEAD_LANE))?
         && checkpoints
-            .identify_tables(source.followable()?, &request)
+            .identify_tables(source.change_log()?, &request)
             .await?
     {
         applier.commit(&[checkpoints.schema.lane()?]).await?;

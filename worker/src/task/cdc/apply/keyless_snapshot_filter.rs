@@ -101,11 +101,11 @@ impl KeylessSnapshots {
         let (Some(table), Some(origin)) = (self.tables.get(&no), &self.transaction) else {
             return Ok(Vec::new());
         };
-        let log = source.followable()?;
+        let log = source.change_log()?;
         let visible = table
             .snapshots
             .iter()
-            .map(|snapshot| log.is_in(origin, snapshot));
+            .map(|snapshot| log.is_in_snapshot(origin, snapshot));
         let mut visible = visible.collect::<Result<Vec<bool>>>()?;
         // The newest snapshot contains every transaction of the earlier ones.
         if table.hash.is_none() && visible.contains(&true) {

@@ -153,7 +153,7 @@ async fn matching_values(
         .cloned()
         .collect();
     let (mut reader, mut found) = (
-        source.having(request, names, values).await?,
+        source.search_rows(request, names, values).await?,
         BTreeSet::new(),
     );
     while let Some(read) = reader.next().await? {

@@ -70,9 +70,9 @@ impl<'a> OtherSources<'a> {
             if !other.tables.contains(&table) {
                 continue;
             }
-            let (source, request) = (other.database.followable()?, search.request.clone());
+            let (source, request) = (other.database.change_log()?, search.request.clone());
             let mut reader = source
-                .having(request, &key.key.columns, &search.values)
+                .search_rows(request, &key.key.columns, &search.values)
                 .await?;
             while let Some(batch) = reader.next().await? {
                 if !batch.is_empty() {

@@ -25,7 +25,10 @@ impl SourceClock {
         // Read before the query, so that no committed transaction appears to be in the future.
         let local_ms = now_ms();
         let source = ctx.source()?;
-        let machine = ctx.meter.timed(WaitOn::Source, source.machine()).await?;
+        let machine = ctx
+            .meter
+            .timed(WaitOn::Source, source.monitor().host_info())
+            .await?;
         let remote = machine.clock_us.map(|us| us / 1_000);
         let remote = remote.map_or(local_ms, |ms| u64::try_from(ms).unwrap_or_default());
         Ok(SourceClock {

@@ -245,7 +245,7 @@ pub(crate) async fn start_write_detection(
         .filter(|baseline| *baseline != NO_BASELINE);
     let baseline: Result<Option<String>> = async {
         let target = ctx.target()?;
-        let Ok(blocker) = target.guardable() else {
+        let Ok(blocker) = target.write_blocker() else {
             return Ok(None);
         };
         let work = WriteBaselineRequest {
@@ -253,7 +253,7 @@ pub(crate) async fn start_write_detection(
             unit: apply_work(ctx)?.unit(),
             tables: plans.iter().map(|plan| plan.target.clone()).collect(),
         };
-        blocker.watch(&work, stored).await
+        blocker.new_write_baseline(&work, stored).await
     }
     .await;
     // A failure of write detection must not stop CDC.

@@ -81,7 +81,9 @@ impl Rereader {
         origin: &SourceTransaction,
     ) -> Result<()> {
         self.exact = match &self.snapshot {
-            Some(held) => !source.followable()?.is_in(origin, &held.snapshot)?,
+            Some(held) => !source
+                .change_log()?
+                .is_in_snapshot(origin, &held.snapshot)?,
             None => self.strict,
         };
         self.transaction.clone_from(origin);
@@ -120,13 +122,13 @@ impl Rereader {
         }
         let deadline = Instant::now() + Duration::from_millis(limits::BEGIN_DEADLINE_MS);
         loop {
-            let Some(held) = source.hold().await? else {
+            let Some(held) = source.open_lookup_snapshot().await? else {
                 let message =
                     "the change log omits values, and the source has no snapshot to read them from";
                 return Err(Error::permanent(Code::Internal, message));
             };
             // A server may stream a transaction before it is visible to other sessions.
-            if source.is_in(&self.transaction, &held.snapshot)? {
+            if source.is_in_snapshot(&self.transaction, &held.snapshot)? {
                 return Ok(Some(held));
             }
             if Instant::now() > deadline {

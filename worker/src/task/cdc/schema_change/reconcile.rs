@@ -75,7 +75,7 @@ impl CdcTask<'_> {
         let (resolutions, objects) =
             Box::pin(self.resolve(buffer, trigger, &observed, stored)).await?;
         for table in vanished_tables(buffer.job_plan(), trigger, &observed, &resolutions) {
-            self.source.confirm_gone(&table).await?;
+            self.source.privileges().confirm_gone(&table).await?;
         }
         let halting = self.halt_if_needed(buffer, trigger, &observed.trace, &resolutions, &objects);
         if Box::pin(halting).await? {
@@ -154,7 +154,7 @@ impl CdcTask<'_> {
         observed: &Observed,
         stored: Option<TargetTables>,
     ) -> Result<(Resolutions, Vec<SchemaObject>)> {
-        let (ctx, trace, log) = (self.ctx, &observed.trace, self.source.followable()?);
+        let (ctx, trace, log) = (self.ctx, &observed.trace, self.source.change_log()?);
         let (plan, unreplicated, state) = (
             buffer.job_plan(),
             &buffer.pending().apart,

@@ -451,7 +451,10 @@ impl Resolver<'_> {
         let request = ReadRequest::whole_source(after);
         Ok(is_candidate
             && matches!(target.count(&place, 1).await, Ok(0))
-            && matches!(self.source.count_table(request).await, Ok(Some(0))))
+            && matches!(
+                self.source.queries().count_table(request).await,
+                Ok(Some(0))
+            ))
     }
 
     fn alteration(&self, table: &ChangedTable<'_>, is_synced: bool) -> TableAlteration {

@@ -112,7 +112,7 @@ impl CdcTask<'_> {
                 .objects
                 .get_labels_unseen
         {
-            self.source.refresh(&mut types, spec).await?;
+            self.source.refresh_objects(&mut types, spec).await?;
         }
         if types == self.types {
             return Ok(false);
@@ -137,7 +137,7 @@ impl CdcTask<'_> {
             &error.failure,
         );
         let position = buffer.checkpoint().position.clone();
-        let is_conflict = ctx.target()?.is_unique_conflict(&error);
+        let is_conflict = ctx.target()?.queries().is_unique_conflict(&error);
         let sync = ctx.job.sync.as_ref();
         let is_rewritten = !self.strict() && sync.is_none_or(|it| it.cause(no).is_some());
         let is_untraced = ctx.plan()?.final_sync_tables().contains(&no);

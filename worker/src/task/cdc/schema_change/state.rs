@@ -89,7 +89,10 @@ impl SchemaState {
         source: &dyn CdcSource,
         request: &StreamRequest,
     ) -> Result<bool> {
-        let found = source.identify_tables(request, &self.history).await?;
+        let found = source
+            .schema_tracing()
+            .identify_tables(request, &self.history)
+            .await?;
         Ok(self.record_unchanged(found))
     }
 

@@ -91,8 +91,8 @@ impl CdcTask<'_> {
         let (mut found, mut lost_log) = (None, None);
         if needs_trace && !ctx.job.spec.target.is_archive() {
             let history = &buffer.checkpoints.schema().history;
-            let log = self.source.followable()?;
-            let tracing = log.trace_schema(&request, history, &ctx.job.spec);
+            let tracer = self.source.change_log()?.schema_tracing();
+            let tracing = tracer.trace_schema(&request, history, &ctx.job.spec);
             found = match ctx.meter.timed(WaitOn::Source, tracing).await {
                 // The source need not retain the log that the spool holds.
                 Err(error) if is_spooled && error.failure.code == Code::LogLost => {

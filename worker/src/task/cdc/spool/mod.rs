@@ -204,7 +204,7 @@ pub(crate) async fn read_ahead(
             None,
             Some(
                 source
-                    .followable()?
+                    .change_log()?
                     .projected_changes(request.clone(), &history)
                     .await?,
             ),
@@ -251,7 +251,7 @@ impl ChangeStream for ReadAhead {
             unopened => {
                 let mut changes = self
                     .source
-                    .followable()?
+                    .change_log()?
                     .projected_changes(self.request.clone(), &self.history)
                     .await?;
                 if let Some(stop) = self.stop {

@@ -111,12 +111,12 @@ async fn measure(
     if is_scarce(&ctx.job.spec.source.url) {
         return Ok(None);
     }
-    let (Needed { position, is_read }, log) = (needed.borrow().clone(), source.followable()?);
+    let (Needed { position, is_read }, log) = (needed.borrow().clone(), source.change_log()?);
     let identity = from.identity.clone();
     let start = StartPosition { position, identity };
     let measuring = async {
         if !is_read {
-            log.check_retained(&start).await?;
+            log.continuity().check_retained(&start).await?;
         }
         log.log_state(ctx.job.keeper(), &start.position).await
     };

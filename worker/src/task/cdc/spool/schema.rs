@@ -143,6 +143,7 @@ impl SpoolSchema {
     ) -> Result<Option<SpooledTrace>> {
         self.request.after.clone_from(end);
         let traced = source
+            .schema_tracing()
             .trace_schema(&self.request, &self.history, &ctx.job.spec)
             .await?;
         traced

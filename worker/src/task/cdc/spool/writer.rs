@@ -190,7 +190,7 @@ impl SpoolWriter {
             }
         }
         let source = ctx.source()?;
-        schema.changes(source.followable()?, &self.head.end).await
+        schema.changes(source.change_log()?, &self.head.end).await
     }
 
     /// Appends `changes` up to one that must not be stored, and describes that one. Calls `on_commit`
@@ -228,7 +228,7 @@ impl SpoolWriter {
             let may_continue = ctx.job.spec.reload.is_none();
             let mut spooled = None;
             if may_continue && traces_left > 0 {
-                spooled = Box::pin(schema.trace(ctx, source.followable()?, &self.head.end)).await?;
+                spooled = Box::pin(schema.trace(ctx, source.change_log()?, &self.head.end)).await?;
                 traces_left = if change.tables.is_empty() {
                     0
                 } else {

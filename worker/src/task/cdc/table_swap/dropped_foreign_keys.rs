@@ -17,7 +17,7 @@ pub(crate) async fn find_unplanned_keys(
     followed: &[&TablePlan],
     reload: &LoadedJob,
 ) -> Result<Vec<String>> {
-    let tables = ctx.target()?.writable()?.definitions().await?;
+    let tables = ctx.target()?.writable()?.schema().definitions().await?;
     let plan = super::reload_plan(reload)?;
     let staged = reload
         .spec
@@ -51,7 +51,7 @@ pub(crate) async fn find_dropped_keys(
     mut at_risk: Vec<String>,
 ) -> Result<Vec<String>> {
     if !at_risk.is_empty() {
-        let tables = ctx.target()?.writable()?.definitions().await?;
+        let tables = ctx.target()?.writable()?.schema().definitions().await?;
         let present: BTreeSet<String> = tables.iter().flat_map(keys).map(describe).collect();
         at_risk.retain(|key| !present.contains(key));
     }

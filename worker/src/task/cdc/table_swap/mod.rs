@@ -51,8 +51,8 @@ pub(crate) async fn run(ctx: &TaskContext, join: TableSwapTask) -> Result<TaskRe
             let watched = tables_after_swap(&buffer, &tables);
             let copied: Vec<TableNo> = tables.keys().copied().collect();
             ctx.source()?
-                .followable()?
-                .watch(&ctx.job.uid, &watched, &copied)
+                .change_log()?
+                .update_captured_tables(&ctx.job.uid, &watched, &copied)
                 .await?;
             fault_injection::point(Fault::JoinBeforeReplay).await?;
             let foreign_keys =

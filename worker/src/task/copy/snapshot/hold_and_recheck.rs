@@ -199,7 +199,7 @@ async fn probe(
     schema_as_planned: bool,
 ) -> Result<SourceActivity> {
     let source = ctx.source()?;
-    let (marker, since) = (source.mark().await?, Instant::now());
+    let (marker, since) = (source.write_counters().await?, Instant::now());
     let is_unchanged = snapshot.is_some() && marker.as_ref() == snapshot;
     if !is_unchanged || !schema_as_planned {
         // Each read has checked the identity of its columns, but not their types.
@@ -218,7 +218,7 @@ async fn probe(
     else {
         return Ok(SourceActivity::Unknown);
     };
-    while source.mark().await? == marker {
+    while source.write_counters().await? == marker {
         let Some(left) = watch.checked_sub(since.elapsed()) else {
             return Ok(SourceActivity::Idle);
         };

@@ -45,10 +45,10 @@ async fn take_any(ctx: &TaskContext, options: &OpenSnapshotRequest) -> Result<Sn
     let (source, request) = (ctx.source()?, request(ctx, options).await?);
     let mut earlier = options.mark.clone();
     for attempt in 0..ATTEMPTS {
-        let before = source.mark().await?;
+        let before = source.write_counters().await?;
         let was_idle = before.is_some() && before == earlier;
         if was_idle || attempt == 0 {
-            let snapshot = source.snapshot(&request).await?;
+            let snapshot = source.queries().snapshot(&request).await?;
             let marker = marker_if_unchanged(&*source, &before).await;
             // An exported snapshot's marker is exact.
             let marker = marker.filter(|_| was_idle || snapshot.export().is_some());
@@ -67,6 +67,7 @@ async fn take_any(ctx: &TaskContext, options: &OpenSnapshotRequest) -> Result<Sn
             .map(|table| table.source.clone())
             .collect();
         match source
+            .queries()
             .snapshot(&SnapshotRequest {
                 lockable,
                 ..request.clone()
@@ -84,7 +85,7 @@ async fn take_any(ctx: &TaskContext, options: &OpenSnapshotRequest) -> Result<Sn
         sessions: 1,
         ..request
     };
-    Ok((source.snapshot(&single).await?, None))
+    Ok((source.queries().snapshot(&single).await?, None))
 }
 
 /// Imports another worker's snapshot. On any failure, this worker leaves the reading to the other
@@ -123,7 +124,7 @@ async fn import_from(
         import,
         ..request(ctx, options).await?
     };
-    let snapshot = source.snapshot(&request).await?;
+    let snapshot = source.queries().snapshot(&request).await?;
     let is_same =
         request.import.is_some() || marker_if_unchanged(&*source, &options.mark).await.is_some();
     if !is_same {
@@ -139,7 +140,11 @@ async fn marker_if_unchanged(
     before: &Option<WriteCounters>,
 ) -> Option<WriteCounters> {
     // This fails if the snapshot's sessions have used up the account's connections.
-    source.mark().await.ok().filter(|now| now == before)?
+    source
+        .write_counters()
+        .await
+        .ok()
+        .filter(|now| now == before)?
 }
 
 async fn request(ctx: &TaskContext, options: &OpenSnapshotRequest) -> Result<SnapshotRequest> {

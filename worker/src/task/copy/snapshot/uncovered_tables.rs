@@ -36,7 +36,10 @@ async fn read_checksums(ctx: &TaskContext) -> Result<Checksums> {
         let must_keep_rows = table.source.non_transactional && !ctx.job.spec.allow_changing_source;
         if must_keep_rows || table.source.member == Some(PartitionRole::Root) {
             let request = ReadRequest::whole_source(table);
-            let checksum = source.checksum_outside_snapshots(&request).await?;
+            let checksum = source
+                .queries()
+                .checksum_outside_snapshots(&request)
+                .await?;
             checksums.extend(checksum.map(|checksum| (table.source.full_name(), checksum)));
         }
     }

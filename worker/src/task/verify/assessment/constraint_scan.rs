@@ -244,11 +244,11 @@ impl Rows<'_> {
             _ if parts < 2 => KeySample::default(),
             Rows::Copied(_, other) => {
                 open_source(ctx, other)?
-                    .sample_living(table, parts)
+                    .sample_busy(table, parts)
                     .await?
                     .key
             }
-            Rows::Stored(_) => ctx.target()?.sample_target(table, parts).await?,
+            Rows::Stored(_) => ctx.target()?.queries().sample_target(table, parts).await?,
         };
         // Each hash class would scan the whole table.
         if split.bounds.is_empty() || split.key.row_hash().is_some() {

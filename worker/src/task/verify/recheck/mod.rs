@@ -204,11 +204,11 @@ async fn read_by_key(
 /// Waits until the target's checkpoint reaches the current end of the source's change log. Returns
 /// false on timeout.
 async fn wait_for_catch_up(range: &RangeReader<'_>, job: &JobUid) -> Result<bool> {
-    let end = range.ctx.source()?.followable()?.log_end().await?;
+    let end = range.ctx.source()?.change_log()?.log_end().await?;
     let target = range.ctx.target()?;
     let deadline = Instant::now() + Duration::from_millis(POSITION_WAIT_MS);
     while Instant::now() < deadline {
-        let checkpoint = target.writable()?.follow_mark(job).await?;
+        let checkpoint = target.writable()?.checkpoint(job).await?;
         if checkpoint.is_some_and(|checkpoint| checkpoint.position.order >= end.order) {
             return Ok(true);
         }

@@ -3,7 +3,9 @@
 use common::base::id::JobUid;
 use common::plan::TablePlan;
 use common::protocol::task::TaskKind;
-use connector_base::{ApplierRequest, Connector, LeaseCheck, ReadRequest, Role, TargetConnector};
+use connector_base::{
+    ApplierRequest, CatalogReader, LeaseCheck, ReadRequest, Role, RowSource, TargetConnector,
+};
 use connector_mysql::MysqlConnector;
 
 use crate::mysql::load::two_phase_commit::shared_ports;

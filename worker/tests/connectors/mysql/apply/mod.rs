@@ -13,7 +13,7 @@ use common::schema::CellForm;
 use connector_base::api::foreign_key_row_search::{RowSearch, SearchCondition};
 use connector_base::shared::connection::secrets::Secrets;
 use connector_base::{
-    ApplierRequest, CdcSource, Connector, LeaseCheck, ReadRequest, Role, TargetApplier,
+    ApplierRequest, CatalogReader, CdcSource, LeaseCheck, ReadRequest, Role, TargetApplier,
     TargetConnector,
 };
 use connector_mysql::MysqlConnector;
@@ -261,7 +261,7 @@ async fn rows_are_found_by_a_non_key_column() {
         let columns = ["parent".to_owned()];
         let mut reader = fixture
             .source
-            .having(request, &columns, &values)
+            .search_rows(request, &columns, &values)
             .await
             .expect("opened");
         let at_source = reader.next().await.expect("read").expect("a batch");

@@ -17,7 +17,7 @@ use common::plan::TablePlan;
 use connector_base::api::change_stream_and_applier::{
     CaptureSetupRequest, ChangeEvent, ChangeStream, StreamRequest,
 };
-use connector_base::{CdcSource, LeaseCheck};
+use connector_base::{CdcSource, LeaseCheck, LogPositions};
 use connector_mysql::MysqlConnector;
 use mysql_async::prelude::Queryable;
 use test_support::servers::mysql9::Mysql9;
@@ -81,7 +81,7 @@ impl BinlogFixture {
             publication: None,
             current: LeaseCheck::always(),
         };
-        let start = timeout(DEADLINE, self.source.secure(work)).await;
+        let start = timeout(DEADLINE, self.source.establish_start_position(work)).await;
         start
             .expect("in time")
             .expect("the start position should be established")

@@ -6,7 +6,7 @@ use common::base::id::TableNo;
 use common::cdc::Position;
 use common::schema::CellForm;
 use common::schema::history::{SchemaHistory, SchemaTrace};
-use connector_base::CdcSource;
+use connector_base::{CdcSource, LogPositions};
 use test_support::servers::mysql9::Mysql9;
 
 use super::{BinlogFixture, StreamItem, next_item};
@@ -72,6 +72,7 @@ impl BinlogFixture {
     ) -> SchemaTrace {
         let traced = self
             .source
+            .schema_tracing()
             .trace_schema(&self.request(after), history, &spec())
             .await;
         let (trace, _) = traced.expect("traced").expect("supported");
@@ -284,6 +285,7 @@ async fn the_ddl_log_lists_the_changed_parts() {
     let end = fixture.source.log_end().await.expect("known");
     let mut log = fixture
         .source
+        .schema_tracing()
         .read_ddl_log(&start, &end, &Default::default())
         .await
         .expect("read");

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use common::base::error_code::{Code, ErrorClass};
-use connector_base::CdcSource;
+use connector_base::LogPositions;
 use connector_base::api::change_stream_and_applier::ChangeEvent;
 use mysql_async::prelude::Queryable;
 use test_support::servers::mysql9::Mysql9;

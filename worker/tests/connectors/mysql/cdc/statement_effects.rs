@@ -11,7 +11,7 @@ use common::schema::Engine;
 use common::schema::difference::{ChangeAction, TableDifference};
 use common::schema::history::{SchemaHistory, TableTrace};
 use connector_base::api::change_stream_and_applier::{ChangeEvent, DdlEffect, StreamRequest};
-use connector_base::{CdcSource, Connector, Role};
+use connector_base::{CatalogReader, CdcSource, LogPositions, Role};
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
 use test_support::servers::mysql9::Mysql9;

@@ -3,7 +3,7 @@
 
 use common::base::error_code::Code;
 use connector_base::shared::connection::secrets::Secrets;
-use connector_base::{CdcSource, Connector, Role};
+use connector_base::{CatalogReader, CdcSource, Connector, LogPositions, Role};
 use connector_mysql::MysqlConnector;
 use test_support::servers::mysql9::Mysql9;
 
@@ -110,7 +110,7 @@ async fn hidden_table_is_not_mistaken_for_a_dropped_table() {
                 .expect("the table should be in the plan")
                 .source
                 .place();
-            match source.confirm_gone(&table_ref).await {
+            match source.privileges().confirm_gone(&table_ref).await {
                 Ok(()) => assert!(is_dropped, "{name}"),
                 Err(error) => {
                     let remedy = error.failure.fixes.concat();
@@ -139,7 +139,7 @@ async fn suggested_grant_provides_all_cdc_privileges() {
         endpoint.url = endpoint.url.replace("root@", "plain@");
         let facts = async || {
             let source = MysqlConnector::new(&endpoint, &Secrets::default()).expect("a valid URL");
-            source.log_facts(&[], &spec()).await.expect("asked")
+            source.availability(&[], &spec()).await.expect("asked")
         };
         let CdcAvailability::Unusable(refused) = facts().await else {
             panic!("an account with only SELECT was allowed to use CDC");
@@ -202,7 +202,7 @@ async fn log_facts_report_tables_that_prevent_cdc() {
         let (fixture, _) = BinlogFixture::begin(port, "facts_follow", &TABLES).await;
         let source = &fixture.source;
         let facts = |tables: Vec<common::schema::TableSchema>| async move {
-            source.log_facts(&tables, &spec()).await.expect("asked")
+            source.availability(&tables, &spec()).await.expect("asked")
         };
         let tables = fixture.tables.iter().map(|table| table.source.clone());
         assert_eq!(facts(tables.collect()).await, CdcAvailability::Usable);
@@ -255,7 +255,7 @@ async fn mysql_logs_cascades_executed_in_the_sql_layer() {
     let schemas = fixture.tables.iter().map(|table| table.source.clone());
     let facts = fixture
         .source
-        .log_facts(&schemas.collect::<Vec<_>>(), &spec())
+        .availability(&schemas.collect::<Vec<_>>(), &spec())
         .await;
     if facts.expect("asked") != common::cdc::CdcAvailability::Usable {
         return;

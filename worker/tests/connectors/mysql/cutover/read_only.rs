@@ -31,7 +31,7 @@ fn read_only_work(fixture: &BinlogFixture) -> WriteBlockRequest {
 async fn privilege_check(fixture: &BinlogFixture) -> (CheckOutcome, String) {
     let found = fixture
         .source
-        .findings(&read_only_work(fixture), CutoverRole::Old)
+        .run_prechecks(&read_only_work(fixture), CutoverRole::Old)
         .await;
     let mut found = found.into_iter();
     let privileges = found.find(|check| check.name == "write-stop-rights");

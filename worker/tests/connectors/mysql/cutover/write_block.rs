@@ -11,7 +11,8 @@ use common::plan::preflight_result::{CheckOutcome, CheckScope};
 use common::schema::TableSchema;
 use connector_base::api::change_stream_and_applier::WRITE_BASELINE_LANE;
 use connector_base::{
-    CdcSource, CutoverRole, ExternalWrites, WriteBaselineRequest, WriteBlockRequest, WriteBlocker,
+    CutoverCounters, CutoverRole, ExternalWrites, LogPositions, WriteBaselineRequest,
+    WriteBlockRequest, WriteBlocker,
 };
 use mysql_async::prelude::Queryable;
 use test_support::servers::mysql9::Mysql9;
@@ -243,7 +244,7 @@ async fn write_block_survives_a_crash_and_cannot_be_bypassed() {
         .await
         .expect("write block installed");
     block_writes_after_xa_commit(&fixture, &work).await;
-    let raised = source.raise(&work, &[next_id(1, 70)]).await;
+    let raised = source.raise_counters(&work, &[next_id(1, 70)]).await;
     raised.expect("raised");
     server.kill();
     server.launch().await;
@@ -288,7 +289,7 @@ async fn block_writes_after_xa_commit(fixture: &BinlogFixture, work: &WriteBlock
     let source = &fixture.source;
     // MariaDB releases the transaction's locks when it is prepared, so it could commit at any time.
     let mut other = prepare_xa_insert(fixture).await;
-    let found = source.findings(work, CutoverRole::Old).await;
+    let found = source.run_prechecks(work, CutoverRole::Old).await;
     let bad = found
         .iter()
         .filter(|check| check.grade == CheckOutcome::Failed);
@@ -345,8 +346,16 @@ async fn check_counter_sync(port: u16, name: &str, restarted: Option<&Mysql9>) {
         }
     }
     let work = write_block_work(&new_job_id(), 1, &schemas(&source));
-    let numbers = source.source.numbers(&work).await.expect("sequence values");
-    target.source.raise(&work, &numbers).await.expect("raised");
+    let numbers = source
+        .source
+        .counter_values(&work)
+        .await
+        .expect("sequence values");
+    target
+        .source
+        .raise_counters(&work, &numbers)
+        .await
+        .expect("raised");
     let rows = [
         "INSERT INTO t (n, d) VALUES ('b', '2020-01-01')",
         "INSERT INTO u (v) VALUES (1)",
@@ -414,7 +423,10 @@ async fn external_write_is_detected_after_a_binlog_purge() {
         tables,
     };
     let blocker: &dyn WriteBlocker = &case.target;
-    let baseline = blocker.watch(&watched, None).await.expect("asked");
+    let baseline = blocker
+        .new_write_baseline(&watched, None)
+        .await
+        .expect("asked");
     let written = [
         "FLUSH BINARY LOGS",
         "INSERT INTO t VALUES (1, 'stranger', 1, NULL)",
@@ -424,7 +436,9 @@ async fn external_write_is_detected_after_a_binlog_purge() {
     let renewed = until("the binlog to be purged", secs(30), || async {
         let purge = "PURGE BINARY LOGS BEFORE '2037-01-01'";
         run_at(server.port, "purged_t", &[purge]).await;
-        let renewed = blocker.watch(&watched, baseline.as_deref()).await;
+        let renewed = blocker
+            .new_write_baseline(&watched, baseline.as_deref())
+            .await;
         renewed.expect("asked")
     });
     let renewed = renewed.await;
@@ -435,6 +449,6 @@ async fn external_write_is_detected_after_a_binlog_purge() {
         .expect("applied");
     let done = applier.commit(&[(WRITE_BASELINE_LANE, renewed)]).await;
     done.expect("committed");
-    let found = blocker.others(&work).await.expect("asked");
+    let found = blocker.external_writes(&work).await.expect("asked");
     assert!(matches!(found, ExternalWrites::Wrote { .. }), "{found:?}");
 }

@@ -6,7 +6,7 @@ use common::protocol::task::TaskKind;
 use common::row::batch::RowBatch;
 use common::schema::CellForm;
 use connector_base::shared::connection::secrets::Secrets;
-use connector_base::{Connector, Role, TargetConnector};
+use connector_base::{BulkLoader, CatalogReader, Role};
 use connector_mysql::MysqlConnector;
 use test_support::servers::mysql9::Mysql9;
 

@@ -10,7 +10,7 @@ use common::row::batch::RowBatch;
 use common::spec::job::{Endpoint, SecretRef};
 use connector_base::shared::connection::secrets::Secrets;
 use connector_base::{
-    Connector, RecoveryOutcome, ResolveRequest, Role, TargetConnector, TargetWriter,
+    BulkLoader, CatalogReader, RecoveryOutcome, ResolveRequest, Role, TargetWriter,
 };
 use connector_mysql::MysqlConnector;
 use secrecy::SecretString;

@@ -7,7 +7,7 @@ use common::row::batch::RowBatch;
 use common::schema::CellForm;
 use common::spec::job::TargetMode;
 use connector_base::shared::connection::secrets::Secrets;
-use connector_base::{RecoveryOutcome, TargetConnector};
+use connector_base::{BulkLoader, RecoveryOutcome};
 use connector_mysql::MysqlConnector;
 
 use crate::mysql::support::{

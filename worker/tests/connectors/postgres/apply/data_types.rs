@@ -3,7 +3,7 @@
 use common::base::id::TaskNo;
 use common::protocol::lease::Epoch;
 use common::schema::{CellForm, PartitionRole};
-use connector_base::{ApplierRequest, Connector, LeaseCheck, ReadRequest, Role};
+use connector_base::{ApplierRequest, CatalogReader, LeaseCheck, ReadRequest, Role};
 
 use super::spec;
 use crate::conformance::apply_assertions::{ApplyTableCase, read_sorted};

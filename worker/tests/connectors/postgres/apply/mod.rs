@@ -12,8 +12,8 @@ use common::schema::CellForm;
 use common::spec::job::JobSpec;
 use connector_base::api::change_stream_and_applier::WRITE_BASELINE_LANE;
 use connector_base::{
-    ApplierRequest, Connector, DdlRequest, ExternalWrites, LeaseCheck, Role, TargetApplier,
-    TargetConnector, WriteBaselineRequest,
+    ApplierRequest, CatalogReader, Connector, DdlRequest, ExternalWrites, LeaseCheck, Role,
+    TargetApplier, TargetConnector, TargetDdl, WriteBaselineRequest,
 };
 use connector_postgres::Postgres;
 
@@ -138,9 +138,13 @@ async fn write_to_a_partition_is_not_an_external_write_to_its_parent() {
     let mut applier = case.start_applier().await;
     let blocker = case
         .target
-        .guardable()
+        .write_blocker()
         .expect("the engine should support write blocks");
-    let Some(baseline) = blocker.watch(&watched, None).await.expect("asked") else {
+    let Some(baseline) = blocker
+        .new_write_baseline(&watched, None)
+        .await
+        .expect("asked")
+    else {
         return;
     };
     let mut net = no_changes(1, 1, 1);
@@ -155,6 +159,6 @@ async fn write_to_a_partition_is_not_an_external_write_to_its_parent() {
         .commit(&[(0, checkpoint), (WRITE_BASELINE_LANE, baseline)])
         .await;
     done.expect("committed");
-    let found = blocker.others(&work).await.expect("asked");
+    let found = blocker.external_writes(&work).await.expect("asked");
     assert!(matches!(found, ExternalWrites::Nobody(_)), "{found:?}");
 }

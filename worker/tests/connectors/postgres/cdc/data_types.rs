@@ -2,7 +2,7 @@
 //! the edge-case database.
 
 use common::schema::CellForm;
-use connector_base::CdcSource;
+use connector_base::{CdcSource, LogPositions};
 use test_support::servers::postgres::PgServer;
 
 use super::{

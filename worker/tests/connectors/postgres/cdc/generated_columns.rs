@@ -4,7 +4,7 @@
 use common::base::id::TableNo;
 use common::schema::CellForm;
 use connector_base::api::change_stream_and_applier::{ChangeEvent, DdlEffect};
-use connector_base::{CdcSource, FetchRequest};
+use connector_base::{CdcSource, FetchRequest, LogPositions};
 
 use super::{
     batch_rows, cdc_server, establish_start, format_events, open_stream, read_table, read_until,
@@ -169,7 +169,7 @@ async fn uncomputable_generated_value_is_marked_unknown() {
         no: TableNo(0),
         keys,
     };
-    let held = source.hold().await.expect("held");
+    let held = source.open_lookup_snapshot().await.expect("held");
     let fetched = held.expect("a snapshot").fetch(request).await;
     let row = batch_rows(&fetched.expect("fetched")).remove(0);
     assert_eq!(row[5].as_deref(), Some(&b"5xy"[..]));

@@ -20,8 +20,8 @@ use common::schema::{CellForm, Engine};
 use common::spec::job::JobSpec;
 use connector_base::api::change_stream_and_applier::ChangeEvent;
 use connector_base::{
-    CaptureSetupRequest, CdcSource, ChangeStream, Connector, LeaseCheck, ReadRequest, Role,
-    StreamRequest,
+    CaptureSetupRequest, CatalogReader, CdcSource, ChangeStream, LeaseCheck, LogPositions,
+    ReadRequest, Role, RowSource, StreamRequest,
 };
 use connector_postgres::Postgres;
 use test_support::servers::postgres::PgServer;
@@ -71,7 +71,7 @@ pub async fn establish_start(
 ) -> StartPosition {
     let work = start_request(job, plans);
     source
-        .secure(work)
+        .establish_start_position(work)
         .await
         .expect("the start position should be established")
 }

@@ -11,7 +11,8 @@ use common::schema::{CellForm, TableSchema};
 use common::spec::job::{Endpoint, JobSpec};
 use connector_base::api::change_stream_and_applier::ChangeEvent;
 use connector_base::{
-    CdcSource, ChangeStream, Connector, Error, FetchRequest, ReadRequest, WaitCondition,
+    CdcSource, ChangeStream, Connector, Error, FetchRequest, LogPositions, ReadRequest, RowSource,
+    WaitCondition,
 };
 use connector_postgres::Postgres;
 use test_support::servers::postgres::PgServer;
@@ -269,7 +270,7 @@ async fn prerequisite_failure(
     schemas: &[TableSchema],
 ) -> common::base::error_code::Failure {
     match source
-        .log_facts(schemas, &default_spec())
+        .availability(schemas, &default_spec())
         .await
         .expect("known")
     {
@@ -313,7 +314,7 @@ async fn unmet_cdc_prerequisites_are_reported_with_fixes() {
     }
     let job = new_job_id();
     let error = source
-        .secure(start_request(&job, &tables))
+        .establish_start_position(start_request(&job, &tables))
         .await
         .expect_err("refused");
     assert_eq!(error.failure.code, Code::LogUnusable);
@@ -322,7 +323,7 @@ async fn unmet_cdc_prerequisites_are_reported_with_fixes() {
         server.sql("facts", statement);
     }
     let facts = source
-        .log_facts(&schemas, &default_spec())
+        .availability(&schemas, &default_spec())
         .await
         .expect("known");
     assert_eq!(facts, CdcAvailability::Usable);
@@ -359,7 +360,11 @@ async fn rows_fetched_by_key_match_the_reader() {
             no: TableNo(0),
             keys,
         };
-        let mut held = source.hold().await.expect("kept").expect("a snapshot");
+        let mut held = source
+            .open_lookup_snapshot()
+            .await
+            .expect("kept")
+            .expect("a snapshot");
         server.sql("fetch", "DELETE FROM t WHERE b IN (SELECT b FROM t ORDER BY b DESC LIMIT 3); ALTER TABLE t ADD x int");
         let mut found = batch_rows(&held.fetch(request.clone()).await.expect("fetched"));
         found.sort();
@@ -418,7 +423,9 @@ async fn pinned_read_identifies_the_transactions_in_its_snapshot() {
     let held: Vec<bool> = events
         .iter()
         .filter_map(|event| match event {
-            ChangeEvent::Begin(origin) => Some(source.is_in(origin, &snapshot).expect("known")),
+            ChangeEvent::Begin(origin) => {
+                Some(source.is_in_snapshot(origin, &snapshot).expect("known"))
+            }
             _ => None,
         })
         .collect();
@@ -438,7 +445,7 @@ async fn slot_creation_waits_for_open_transactions_and_is_repeatable() {
     let prepare = "BEGIN; INSERT INTO t VALUES (1); PREPARE TRANSACTION 'held'";
     server.sql("open", prepare);
     let (other, again) = (connector(&server.url("open")), start_request(&job, &tables));
-    let setup = tokio::spawn(async move { other.secure(again).await });
+    let setup = tokio::spawn(async move { other.establish_start_position(again).await });
     // Wait until slot creation blocks on the prepared transaction.
     let waits = async {
         let sql = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'transactionid'";
@@ -449,7 +456,11 @@ async fn slot_creation_waits_for_open_transactions_and_is_repeatable() {
     timeout(TIMEOUT, waits).await.expect("the task is pending");
     assert!(!setup.is_finished());
     for waiting in [WaitCondition::Open, WaitCondition::Lock] {
-        let named = source.waits_for(waiting).await.expect("asked");
+        let named = source
+            .queries()
+            .describe_blockers(waiting)
+            .await
+            .expect("asked");
         let named = named.expect("a blocking transaction should be reported");
         assert!(named.contains("prepared transaction 'held'"), "{named}");
     }

@@ -9,7 +9,7 @@ use common::schema::CellForm;
 use connector_base::api::change_stream_and_applier::{
     ChangeEvent, DdlEffect, SKIP_ALL_CHANGES, SchemaChangeEvent,
 };
-use connector_base::{CdcSource, ChangeStream};
+use connector_base::{CdcSource, ChangeStream, LogPositions};
 use tokio::time::timeout;
 
 use super::{

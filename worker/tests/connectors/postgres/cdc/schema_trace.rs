@@ -6,7 +6,7 @@ use common::schema::CellForm;
 use common::schema::history::{SchemaHistory, TableTrace};
 use common::spec::job::JobSpec;
 use connector_base::api::change_stream_and_applier::ChangeEvent;
-use connector_base::{CdcSource, ChangeStream, StreamRequest};
+use connector_base::{CdcSource, ChangeStream, LogPositions, SchemaTracing, StreamRequest};
 use connector_postgres::Postgres;
 
 use super::{cdc_server, establish_start, format_events, read_until, stream_request, table_plans};
@@ -81,9 +81,10 @@ impl TracedJob {
 
     /// Traces the table and adopts its definition. Returns `None` if it is unchanged.
     pub async fn adopt(&mut self) -> Option<TableTrace> {
-        let traced = self
-            .source
-            .trace_schema(&self.request, &self.history, &self.spec);
+        let traced =
+            self.source
+                .schema_tracing()
+                .trace_schema(&self.request, &self.history, &self.spec);
         let (mut trace, _) = traced.await.expect("traced").expect("a trace");
         let table = trace.changed.remove(&TableNo(0))?;
         if let Some(definition) = &table.definition {

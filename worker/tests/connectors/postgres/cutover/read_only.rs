@@ -7,7 +7,7 @@ use common::base::error_code::{Code, ErrorClass};
 use common::cutover::WriteBlockMethod;
 use common::plan::preflight_result::CheckOutcome;
 use common::schema::{CellForm, TableSchema};
-use connector_base::{CdcSource, CutoverRole, WriteBlockRequest, WriteBlocker};
+use connector_base::{CdcSource, CutoverRole, LogPositions, WriteBlockRequest, WriteBlocker};
 use sqlx::{Connection, PgConnection};
 use test_support::servers::postgres::PgServer;
 
@@ -122,7 +122,7 @@ async fn read_only_mode_survives_a_crash_and_reports_overriding_roles() {
     let tables: Vec<TableSchema> = plans.into_iter().map(|plan| plan.source).collect();
     let mut work = read_only(write_block_work(&new_job_id(), 7, &tables));
     let failed = async |work: &WriteBlockRequest| {
-        let found = connector(&url).findings(work, CutoverRole::Old).await;
+        let found = connector(&url).run_prechecks(work, CutoverRole::Old).await;
         let failed = found.into_iter();
         let failed = failed.filter(|check| check.grade == CheckOutcome::Failed);
         failed.collect::<Vec<_>>()

@@ -8,7 +8,7 @@ use common::base::id::TableNo;
 use common::cutover::SequenceValue;
 use common::plan::preflight_result::CheckOutcome;
 use common::schema::{CellForm, TableSchema};
-use connector_base::{CdcSource, CutoverRole, WriteBlocker};
+use connector_base::{CdcSource, CutoverCounters, CutoverRole, LogPositions, WriteBlocker};
 use sqlx::{Connection, PgConnection};
 use test_support::servers::postgres::PgServer;
 
@@ -240,13 +240,13 @@ async fn cutover_blockers_are_found_before_writes_are_blocked() {
     );
     let url = server.url("ways");
     let work = write_block_work(&new_job_id(), 1, &tables(&url).await);
-    let found = connector(&url).findings(&work, CutoverRole::Old).await;
+    let found = connector(&url).run_prechecks(&work, CutoverRole::Old).await;
     let bad = found
         .iter()
         .find(|check| check.grade != CheckOutcome::Passed);
     assert!(bad.is_none() && found.len() > 4, "{found:?}");
     let small = connector(&url.replace("postgres@", "small@"));
-    let found = small.findings(&work, CutoverRole::Old).await;
+    let found = small.run_prechecks(&work, CutoverRole::Old).await;
     let names = found
         .iter()
         .filter(|check| check.grade == CheckOutcome::Failed);
@@ -288,7 +288,7 @@ async fn session_counts_as_a_writer_only_after_writing() {
     let work = write_block_work(&new_job_id(), 1, &tables(&url).await);
     let mut other = PgConnection::connect(&url).await.expect("connected");
     let named = async || {
-        let found = connector(&url).findings(&work, CutoverRole::New).await;
+        let found = connector(&url).run_prechecks(&work, CutoverRole::New).await;
         let found = found.iter().find(|check| check.name == "other-writers");
         found.expect("the check should have run").grade == CheckOutcome::Failed
     };
@@ -321,7 +321,7 @@ async fn sequences_advance_past_all_issued_values() {
     let job = new_job_id();
     let work = write_block_work(&job, 1, &tables(&urls[0]).await);
     let values = connector(&urls[0])
-        .numbers(&work)
+        .counter_values(&work)
         .await
         .expect("sequence values");
     let value = |table: u32, next: u64| SequenceValue {
@@ -336,10 +336,10 @@ async fn sequences_advance_past_all_issued_values() {
         "INSERT INTO u VALUES (7); INSERT INTO v VALUES ('A1')",
     );
     let target = connector(&urls[1]);
-    target.raise(&work, &values).await.expect("raised");
+    target.raise_counters(&work, &values).await.expect("raised");
     // A sequence never moves backward.
     target
-        .raise(&work, &[value(0, 3)])
+        .raise_counters(&work, &[value(0, 3)])
         .await
         .expect("nothing to do");
     let next = "INSERT INTO t DEFAULT VALUES RETURNING id; INSERT INTO u DEFAULT VALUES RETURNING id; \
@@ -347,7 +347,7 @@ async fn sequences_advance_past_all_issued_values() {
     assert_eq!(server.sql("numbers_b", next), "51\n8\n51|-3|2");
     // Without a value from the source, the sequence still advances past existing rows.
     server.sql("numbers_b", "INSERT INTO t VALUES (70)");
-    target.raise(&work, &[]).await.expect("raised");
+    target.raise_counters(&work, &[]).await.expect("raised");
     let next = "INSERT INTO t DEFAULT VALUES RETURNING id";
     assert_eq!(server.sql("numbers_b", next), "71");
 }

@@ -1,7 +1,7 @@
 //! Tests of the DDL dry run that precedes schema creation. Only one PostgreSQL version is
 //! available, so incompatibilities are simulated by editing the plan.
 
-use connector_base::{DdlDryRunResult, TargetConnector};
+use connector_base::{DdlDryRunResult, TargetSchema};
 use test_support::servers::postgres::PgServer;
 
 use super::fixture::SchemaOnlyJob;

@@ -8,7 +8,7 @@ use common::protocol::task::TaskKind;
 use common::schema::{CellForm, TableSchema};
 use common::spec::job::{Endpoint, JobSpec};
 use connector_base::shared::connection::secrets::Secrets;
-use connector_base::{Connector, DdlRequest, Inspection, Result, Role, TargetConnector};
+use connector_base::{CatalogReader, DdlRequest, Inspection, Result, Role, TargetDdl};
 use connector_postgres::Postgres;
 
 /// A schema-only job with its target connector, source inspection and plan.

@@ -1,6 +1,6 @@
 //! Recreates the kinds of PostgreSQL objects that the edge-case database does not contain.
 
-use connector_base::{DdlDryRunResult, TargetConnector};
+use connector_base::{DdlDryRunResult, TargetDdl, TargetSchema};
 use test_support::servers::postgres::PgServer;
 
 use super::fixture::SchemaOnlyJob;

@@ -5,7 +5,7 @@ use common::base::error_code::{Code, ErrorClass};
 use common::schema::counters::CounterFloor;
 use common::schema::{CanonicalType, CellForm, ColumnDefault, PartitionRole};
 use common::spec::job::{JobSpec, TargetMode};
-use connector_base::{Connector, Role};
+use connector_base::{CatalogReader, Counters, Role};
 use test_support::servers::postgres::PgServer;
 
 use super::fixture::{SchemaOnlyJob, connector, endpoint};

@@ -4,7 +4,7 @@
 use common::plan::LoadSummary;
 use common::row::batch::RowBatch;
 use common::schema::CellForm;
-use connector_base::TargetConnector;
+use connector_base::BulkLoader;
 
 use crate::postgres::support::{
     column, create_metadata, database, new_job_id, plan, server, table, text, txn,

@@ -11,7 +11,9 @@ use common::schema::{
     CellForm, InspectedTable, KeyRange, PartitionRole, SchemaObject, TableSchema,
 };
 use common::spec::job::JobSpec;
-use connector_base::{Connector, DdlRequest, ReadRequest, Role, TargetConnector};
+use connector_base::{
+    BulkLoader, CatalogReader, DdlRequest, ReadRequest, Role, RowSource, TargetDdl,
+};
 use connector_postgres::Postgres;
 use test_support::servers::postgres::PgServer;
 

@@ -11,7 +11,9 @@ use common::protocol::task::TaskKind;
 use common::row::batch::RowBatch;
 use common::schema::CellForm;
 use common::spec::job::JobSpec;
-use connector_base::{DdlRequest, RecoveryOutcome, ResolveRequest, TargetConnector, TargetWriter};
+use connector_base::{
+    BulkLoader, DdlRequest, RecoveryOutcome, ResolveRequest, TargetDdl, TargetWriter,
+};
 use connector_postgres::Postgres;
 use test_support::servers::postgres::PgServer;
 

@@ -6,7 +6,7 @@ use common::plan::LoadSummary;
 use common::row::batch::RowBatch;
 use common::schema::RangeKey;
 use common::schema::{CanonicalType, CellForm, Column, KeyBound, KeyRange, PartitionRole};
-use connector_base::{BatchSize, Connector, ReadRequest, TargetConnector};
+use connector_base::{BatchSize, BulkLoader, ReadRequest, RowSource};
 
 use crate::postgres::support::{
     column, connector, copy, create_metadata, database, digest, load_error, new_job_id, plan,

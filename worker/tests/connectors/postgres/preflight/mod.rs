@@ -12,7 +12,7 @@ use common::cdc::FollowMode;
 use common::plan::preflight_result::{Check, CheckOutcome};
 use common::spec::job::{JobPurpose, JobSpec, TargetMode};
 use common::verify::{RepairOptions, VerifyOptions};
-use connector_base::{CheckRequest, Connector, Role};
+use connector_base::{CatalogReader, CheckRequest, Role};
 use test_support::servers::postgres::{PgServer, bin_dir};
 
 use super::support::{connector, endpoint};

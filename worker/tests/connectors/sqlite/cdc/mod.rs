@@ -83,7 +83,7 @@ async fn every_kind_of_concurrent_write_is_replicated() {
         let checkpoint = pair
             .case
             .writable()
-            .follow_mark(&pair.case.job)
+            .checkpoint(&pair.case.job)
             .await
             .expect("read");
         assert_eq!(checkpoint.map(|checkpoint| checkpoint.position), Some(end));
@@ -92,7 +92,7 @@ async fn every_kind_of_concurrent_write_is_replicated() {
             .source
             .writable()
             .expect("SQLite should be usable as a target");
-        let none = source.follow_mark(&pair.case.job).await;
+        let none = source.checkpoint(&pair.case.job).await;
         assert_eq!(none.expect("read"), None);
         assert_equal(&from, &to, &pair.case.plan.tables).await;
         pair.source()
@@ -240,7 +240,7 @@ async fn log_positions_increase_across_jobs() {
     run_script(&from, TABLES).await;
     let pair = initial_copy(&from, &to, async |_| ()).await;
     let source = connector(&from);
-    let log = source.followable().expect("the source should support CDC");
+    let log = source.change_log().expect("the source should support CDC");
     let mut end = pair.start.position.order;
     for round in 1..=2 {
         let job = JobUid(format!("{round:032x}"));
@@ -254,7 +254,7 @@ async fn log_positions_increase_across_jobs() {
             current: LeaseCheck::always(),
         };
         let start = log
-            .secure(work)
+            .establish_start_position(work)
             .await
             .expect("the start position should be established")
             .position
@@ -319,8 +319,8 @@ async fn reload_does_not_hide_that_another_table_was_recreated() {
     run_script(&from, "INSERT INTO word VALUES ('later', 1)").await;
     let tables: Vec<_> = pair.case.plan.tables.iter().cloned().map(Some).collect();
     let source = connector(&from);
-    let log = source.followable().expect("the source should support CDC");
-    let watching = log.watch(&pair.case.job, &tables, &[TableNo(0)]);
+    let log = source.change_log().expect("the source should support CDC");
+    let watching = log.update_captured_tables(&pair.case.job, &tables, &[TableNo(0)]);
     watching.await.expect("watched");
     let error = pair
         .catch_up(2, true)

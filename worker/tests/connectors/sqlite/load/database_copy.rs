@@ -3,7 +3,7 @@
 
 use common::base::error_code::Code;
 use common::schema::{CanonicalType, CellForm, TableRef};
-use connector_base::{Connector, Role, TargetConnector, TargetTableState};
+use connector_base::{CatalogReader, Role, RowSource, TargetDdl, TargetTableState};
 
 use crate::sqlite::support::*;
 
@@ -204,14 +204,14 @@ async fn write_counters_change_only_on_writes() {
         .await;
         let mut writer = connect(&from).await;
         let source = connector(&from);
-        let mut last = source.mark().await.expect("a mark");
+        let mut last = source.write_counters().await.expect("a mark");
         for _ in 0..3 {
             source
                 .inspect(Role::Source, &dummy_spec())
                 .await
                 .expect("a source");
             assert_eq!(
-                source.mark().await.expect("a mark"),
+                source.write_counters().await.expect("a mark"),
                 last,
                 "{mode}: only read"
             );
@@ -220,7 +220,7 @@ async fn write_counters_change_only_on_writes() {
                 .execute(&mut writer)
                 .await
                 .expect("written");
-            let now = source.mark().await.expect("a mark");
+            let now = source.write_counters().await.expect("a mark");
             assert_ne!(now, last, "{mode}: written");
             last = now;
         }

@@ -10,7 +10,7 @@ use common::schema::{
     CanonicalType, Catalog, CellForm, Column, ColumnDefault, EndpointFacts, Engine, ForeignKey,
     Index, IndexColumn, InspectedTable, KeySample, TableSchema,
 };
-use connector_base::{ReadRequest, TargetConnector};
+use connector_base::{BulkLoader, ReadRequest, TargetDdl};
 use connector_sqlite::SqliteConnector;
 
 use crate::sqlite::support::*;

@@ -7,7 +7,7 @@ use common::base::error_code::Code;
 use common::plan::{LoadSummary, TablePlan};
 use common::protocol::task::TaskKind;
 use common::schema::CellForm;
-use connector_base::{Connector, RecoveryOutcome, Role, TargetConnector, TargetWriter};
+use connector_base::{BulkLoader, CatalogReader, RecoveryOutcome, Role, TargetDdl, TargetWriter};
 use connector_sqlite::SqliteConnector;
 
 use crate::sqlite::support::*;

@@ -7,7 +7,7 @@ use common::protocol::task::TaskKind;
 use common::row::batch::{DigestColumn, RowBatch};
 use common::row::digest::RowHasher;
 use common::schema::{CanonicalType, CellForm, TableSchema};
-use connector_base::{Connector, ReadRequest, Role, TargetConnector};
+use connector_base::{BulkLoader, CatalogReader, ReadRequest, Role, TargetDdl};
 use sqlx::sqlite::SqliteArguments;
 use sqlx::{Arguments, AssertSqlSafe};
 

@@ -271,7 +271,7 @@ async fn existing_names(
     Ok(found)
 }
 
-/// Implements `TargetConnector::parent_tables`.
+/// Implements `TargetSchema::parent_tables`.
 pub(crate) async fn parent_tables(
     session: &mut MysqlSession,
     database: &str,

@@ -110,7 +110,7 @@ fn table_counts_sql(host: &MysqlHost, requests: &[ReadRequest]) -> String {
     }
 }
 
-/// Implements `Connector::count_with_nulls`.
+/// Implements `RowQueries::count_with_nulls`.
 pub(crate) async fn count_tables(
     session: &mut dyn SqlSession,
     host: &MysqlHost,

@@ -20,7 +20,7 @@ use crate::connection::session::{PgEndpoint, PgPurpose, TextRow};
 pub(crate) const PRIVILEGES_NOTE: &str = "roles, owners and privileges are not migrated: the target user owns the created objects, \
      unless a routine or view must run as its owner";
 
-/// Implements `Connector::enumerate`.
+/// Implements `CatalogReader::enumerate`.
 pub(crate) async fn enumerate(host: &PgEndpoint, spec: &JobSpec) -> Result<Vec<CatalogEntry>> {
     let mut session = host.open(Role::Source, PgPurpose::Read).await?;
     session.set_search_path(&[&host.schema]).await?;
@@ -107,7 +107,7 @@ fn classify_property(
     item.into()
 }
 
-/// Implements `Connector::locale`.
+/// Implements `CatalogReader::locale`.
 pub(crate) async fn read_locale(host: &PgEndpoint) -> Result<Option<DatabaseLocale>> {
     const OPTIONS: [&str; 6] = [
         "ENCODING",

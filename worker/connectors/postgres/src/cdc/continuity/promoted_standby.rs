@@ -25,7 +25,7 @@ struct ListedPrimary {
     timeline: u32,
 }
 
-/// Implements `CdcSource::ensure_not_superseded`. A URL with a single host costs no query.
+/// Implements `LogContinuity::ensure_not_superseded`. A URL with a single host costs no query.
 pub(crate) async fn ensure_not_superseded(host: &PgEndpoint) -> Result<()> {
     match host.options.all() {
         [_] => Ok(()),

@@ -22,7 +22,7 @@ use crate::error::PgError;
 
 const LIVENESS_CHECK_AFTER: Duration = Duration::from_secs(30);
 
-/// Implements `CdcSource::continuous_for_ms`.
+/// Implements `LogContinuity::continuous_for_ms`.
 pub(crate) async fn uptime_ms(host: &PgEndpoint) -> Result<Option<u64>> {
     let mut session = host.open(Role::Source, PgPurpose::Read).await?;
     let sql = "SELECT (extract(epoch FROM pg_catalog.now() - pg_catalog.pg_postmaster_start_time()) \

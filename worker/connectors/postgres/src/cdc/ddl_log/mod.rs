@@ -43,7 +43,7 @@ struct WalSource {
     files: Vec<(u32, Catalog)>,
 }
 
-/// Implements `CdcSource::read_ddl_log`.
+/// Implements `SchemaTracing::read_ddl_log`.
 pub(crate) async fn read_ddl_log(
     host: &PgEndpoint,
     from: &StartPosition,
@@ -147,7 +147,7 @@ async fn locate_wal(mut session: PgSession, slot: &str) -> Result<WalSource> {
     found.ok_or_else(|| Error::permanent(Code::Internal, "the replication slot retains no WAL"))
 }
 
-/// Implements `CdcSource::find_logged_new_tables`: finds the table partitions that were created in a
+/// Implements `SchemaTracing::find_logged_new_tables`: finds the table partitions that were created in a
 /// published table.
 pub(crate) async fn find_logged_new_tables(
     host: &PgEndpoint,

@@ -17,7 +17,7 @@ const SET_UTC: &str = "SET TimeZone = 'UTC'";
 const SET_DATABASE_ZONE: &str = "SET TimeZone = DEFAULT";
 
 impl PgSession {
-    /// Returns the time zone of an ordinary session. Implements `Connector::default_time_zone`.
+    /// Returns the time zone of an ordinary session. Implements `Monitor::default_time_zone`.
     pub(crate) fn default_time_zone(&self) -> String {
         let zone = &self.server.time_zone;
         match zone.trim_start_matches("Etc/") {

@@ -39,7 +39,7 @@ struct DryRunStep {
 
 /// Runs the plan's DDL in a transaction that is rolled back, and returns the rejected definitions.
 /// Returns `None` if the dry run would involve existing tables. Implements
-/// `TargetConnector::rehearse`.
+/// `TargetSchema::rehearse`.
 pub(crate) async fn dry_run_ddl(host: &PgEndpoint, plan: &Plan) -> Result<Option<DdlDryRunResult>> {
     let mut session = host.open_new(Role::Target, PgPurpose::Ddl).await?;
     // The dry run would lock existing tables and scan them for every index.

@@ -20,7 +20,7 @@ use crate::error::PgError;
 
 const INSUFFICIENT_PRIVILEGE: &str = "42501";
 
-/// Implements `TargetConnector::object_obstacles`.
+/// Implements `TargetSchema::object_obstacles`.
 pub(crate) async fn find_obstacles(
     host: &PgEndpoint,
     spec: &JobSpec,

@@ -11,7 +11,7 @@ use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
 use crate::read::key_sampling::ctid_bounds;
 
 /// Counts the rows of the requested ranges, in the session's transaction if one is open. Implements
-/// `Connector::count_rows`.
+/// `RowQueries::count_rows`.
 pub(crate) async fn count_on_session(
     session: &mut PgSession,
     host: &PgEndpoint,
@@ -25,12 +25,12 @@ pub(crate) async fn count_on_session(
     Ok(count)
 }
 
-/// Implements `Connector::count_table`.
+/// Implements `RowQueries::count_table`.
 pub(crate) async fn count_table(host: &PgEndpoint, request: &ReadRequest) -> Result<u64> {
     Ok(count_in_snapshot(host, request, &[]).await?.table_rows)
 }
 
-/// Implements `Connector::count_coverage`.
+/// Implements `RowQueries::count_coverage`.
 pub(crate) async fn count_coverage(host: &PgEndpoint, request: &ReadRequest) -> Result<Coverage> {
     count_in_snapshot(host, request, &range_count_queries(host, request)).await
 }
@@ -105,7 +105,7 @@ fn table_counts_sql(host: &PgEndpoint, requests: &[ReadRequest]) -> String {
     }
 }
 
-/// Implements `Connector::count_with_nulls`.
+/// Implements `RowQueries::count_with_nulls`.
 pub(crate) async fn count_tables(
     session: &mut PgSession,
     host: &PgEndpoint,

@@ -113,7 +113,7 @@ impl ApplyBuffer<'_> {
         if writer.is_exact() {
             return text_keys::check(&mut writer, written).await;
         }
-        let copying = cascade_recopy::recopy_children(&mut writer, source.followable()?, &actions);
+        let copying = cascade_recopy::recopy_children(&mut writer, source.change_log()?, &actions);
         if let Some(position) = copying.await? {
             self.rereader.record_read_ahead(position);
         }

@@ -47,8 +47,9 @@ impl CdcTask<'_> {
             return Ok(false);
         }
         let (request, history) = (self.backup_request(buffer), self.archived_history(buffer));
-        let log = self.source.followable()?;
+        let log = self.source.change_log()?;
         let Some((mut traced, _)) = log
+            .schema_tracing()
             .trace_schema(&request, &history, &self.ctx.job.spec)
             .await?
         else {
@@ -165,7 +166,7 @@ impl CdcTask<'_> {
         ) else {
             return Ok(false);
         };
-        let logs_cascades = self.source.followable()?.logs_cascades().await?;
+        let logs_cascades = self.source.change_log()?.logs_cascades().await?;
         let table = tables.iter().find(|table| table.full_name() == *name);
         let table = table.filter(|table| logs_cascades || !table.foreign_keys.iter().any(cascades));
         let Some(plan) = table.and_then(|table| self.plan_new_table(buffer, table)) else {
@@ -200,12 +201,18 @@ impl CdcTask<'_> {
             return Ok(false);
         }
         let (job, source) = (&self.ctx.job, std::sync::Arc::clone(&self.source));
-        let log = source.followable()?;
+        let log = source.change_log()?;
         let mut request = self.backup_request(buffer);
         (request.after, request.tables) = (log.log_end().await?, plans);
         request.since.clear();
-        let mut histories = log.identify_tables(&request, &SchemaHistory::new()).await?;
-        let logged = log.find_logged_new_tables(&self.from).await?;
+        let mut histories = log
+            .schema_tracing()
+            .identify_tables(&request, &SchemaHistory::new())
+            .await?;
+        let logged = log
+            .schema_tracing()
+            .find_logged_new_tables(&self.from)
+            .await?;
         let mut has_adopted = false;
         for (no, plan) in (0u32..).map(TableNo).zip(request.tables) {
             let Some(history) = histories
@@ -214,12 +221,13 @@ impl CdcTask<'_> {
             else {
                 continue;
             };
-            log.publish(
-                job.keeper(),
-                std::slice::from_ref(&plan),
-                job.spec.set_replica_identity,
-            )
-            .await?;
+            log.publications()
+                .publish(
+                    job.keeper(),
+                    std::slice::from_ref(&plan),
+                    job.spec.set_replica_identity,
+                )
+                .await?;
             let entry = noticed(buffer.pending(), "the table was created");
             self.add_created(buffer, plan, history, &entry);
             has_adopted = true;

@@ -24,8 +24,9 @@ impl CdcTask<'_> {
     /// Stores the DDL log in the timeline, and replaces the inexact entries of the pending checkpoint.
     pub(super) async fn date_changes(&mut self, buffer: &mut ApplyBuffer<'_>) -> Result<()> {
         let end = buffer.pending().position.clone();
-        let source = self.source.followable()?;
+        let source = self.source.change_log()?;
         let mut log = source
+            .schema_tracing()
             .read_ddl_log(&self.from, &end, &self.backup.base_histories)
             .await?;
         let has_evidence = !log.commits.is_empty();

@@ -108,7 +108,7 @@ impl CdcTask<'_> {
             let (name, place) = (table.full_name(), table.place());
             let is_absent = changed.get(no).is_some_and(|change| change.is_gone());
             if is_absent {
-                self.source.confirm_gone(&place).await?;
+                self.source.privileges().confirm_gone(&place).await?;
             }
             has_absent_table |= is_absent;
             let checkpoint = &mut buffer.checkpoints.pending;
@@ -208,6 +208,7 @@ impl CdcTask<'_> {
             if is_rename && !exists {
                 // The account may be unable to see the table under its new name.
                 self.source
+                    .privileges()
                     .confirm_gone(&TableRef {
                         schema: None,
                         name: name.clone(),
@@ -267,7 +268,8 @@ impl CdcTask<'_> {
         history.retain(|_, history| !history.column_ids.is_empty());
         history.extend(
             self.source
-                .followable()?
+                .change_log()?
+                .schema_tracing()
                 .identify_tables(&request, &SchemaHistory::new())
                 .await?,
         );

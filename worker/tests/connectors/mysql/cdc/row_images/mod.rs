@@ -12,7 +12,7 @@ use common::cdc::{ChangeBatch, ChangeOp};
 use common::row::batch::RowBatch;
 use common::schema::{CellForm, TableSchema};
 use connector_base::shared::connection::secrets::Secrets;
-use connector_base::{Connector, Role};
+use connector_base::{CatalogReader, Role, RowSource};
 use connector_mysql::MysqlConnector;
 use connector_mysql::cdc::decode::rows_event::RowDecoder;
 use futures::StreamExt;

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use common::schema::CellForm;
 use connector_base::shared::connection::secrets::Secrets;
-use connector_base::{Connector, ReadRequest, Role};
+use connector_base::{CatalogReader, ReadRequest, Role, RowSource};
 use connector_mysql::MysqlConnector;
 use mysql_async::prelude::Queryable;
 use test_support::servers::mysql9::Mysql9;

@@ -10,20 +10,21 @@
 //! TRUNCATE triggers. These are detected in the source's change log or by
 //! [`WriteBlocker::columns`].
 
+mod counters;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use common::base::error_code::{Code, ErrorClass, Failure};
 use common::base::id::JobUid;
-use common::cutover::key_generators::KeyGenerator;
-use common::cutover::shard_sequences::{SeriesChange, ShardSequence};
-use common::cutover::{SequenceValue, WriteBlockMethod};
+use common::cutover::WriteBlockMethod;
 use common::plan::preflight_result::{Check, CheckScope};
 use common::plan::scope::ActiveRows;
 use common::schema::{TableRef, TableSchema};
 use serde::{Deserialize, Serialize};
 
+pub use self::counters::CutoverCounters;
 use super::endpoint_role_and_diagnostics::Role;
 use super::error::{Error, Result};
 use super::external_write_check::ExternalWrites;
@@ -47,32 +48,21 @@ pub const BLOCK_TRIGGER_PREFIX: &str = "sterna_guard_";
 /// A database on which application writes can be blocked. Every method is idempotent, even if an
 /// earlier call was interrupted or made by another worker.
 #[async_trait]
-pub trait WriteBlocker: Send + Sync {
+pub trait WriteBlocker: CutoverCounters {
     /// Runs this database's pre-cutover checks, for blocking writes and for the subsequent steps.
     /// Modifies nothing. A check that cannot run is reported as failed.
-    async fn findings(&self, work: &WriteBlockRequest, role: CutoverRole) -> Vec<Check>;
+    async fn run_prechecks(&self, work: &WriteBlockRequest, role: CutoverRole) -> Vec<Check>;
 
     /// Opens a new session, as each cutover step does, and returns the duration of one round trip in
-    /// it. The default implementation describes an embedded database.
-    async fn time_round_trip(&self, work: &WriteBlockRequest) -> Result<Duration> {
-        self.fencing_token(work).await.map(|_| Duration::ZERO)
-    }
+    /// it. An embedded database has no round trips.
+    async fn time_round_trip(&self, work: &WriteBlockRequest) -> Result<Duration>;
 
     /// Like [`Self::gates`], with the write blocks that are kept in other databases but may cover this one.
-    async fn covering_gates(&self, role: Role) -> Result<WriteBlockListing> {
-        self.gates(role).await
-    }
+    async fn covering_gates(&self, role: Role) -> Result<WriteBlockListing>;
 
     /// Lists the write blocks that cutovers of any job have installed in this database. Modifies
     /// nothing.
-    async fn gates(&self, role: Role) -> Result<WriteBlockListing> {
-        let _ = role;
-        let what = "this engine cannot list its cutover write blocks";
-        Ok(WriteBlockListing::Unknown(Failure::new(
-            Code::NotBuilt,
-            what,
-        )))
-    }
+    async fn gates(&self, role: Role) -> Result<WriteBlockListing>;
 
     /// Installs the write block, enabled if `closed`, and any missing triggers on the job's tables
     /// and on other tables through which their rows can be written. Blocks other sessions only
@@ -95,13 +85,10 @@ pub trait WriteBlocker: Send + Sync {
     /// Fails if a write-blocking trigger is missing, since applications could then write
     /// undetected. May take seconds, so it runs before clients are paused. Engines that can check
     /// instantly do so in [`WriteBlocker::close`].
-    async fn still_guarded(&self, work: &WriteBlockRequest) -> Result<()> {
-        let _ = work;
-        Ok(())
-    }
+    async fn still_guarded(&self, work: &WriteBlockRequest) -> Result<()>;
 
     /// Enables the write block and waits until all earlier write transactions have ended. A
-    /// subsequent `CdcSource::log_end` is after every application write.
+    /// subsequent `LogPositions::log_end` is after every application write.
     ///
     /// If writes are blocked externally ([`WriteBlockRequest::stop`]), only waits for those
     /// transactions.
@@ -110,17 +97,12 @@ pub trait WriteBlocker: Send + Sync {
     /// Returns the column names of all tables, including tables outside the job, or nothing if the
     /// change log reports added columns. Must be one fast query, because it runs while writes are
     /// blocked.
-    async fn columns(&self, work: &WriteBlockRequest) -> Result<Vec<(TableRef, String)>> {
-        let _ = work;
-        Ok(Vec::new())
-    }
+    async fn columns(&self, work: &WriteBlockRequest) -> Result<Vec<(TableRef, String)>>;
 
     /// Returns the partitions and inheritance children of the job's tables that are not part of the
     /// job. Empty if the engine has neither. Must be one fast query, because it also runs while
     /// writes are blocked.
-    async fn unlisted_children(&self, _work: &WriteBlockRequest) -> Result<Vec<ChildTable>> {
-        Ok(Vec::new())
-    }
+    async fn unlisted_children(&self, work: &WriteBlockRequest) -> Result<Vec<ChildTable>>;
 
     /// Disables the write block, so that applications can write. Succeeds if none is installed.
     async fn open(&self, work: &WriteBlockRequest) -> Result<()>;
@@ -131,101 +113,23 @@ pub trait WriteBlocker: Send + Sync {
 
     /// Drops the triggers of a disabled write block, and does nothing to an enabled one. The switch
     /// stays and records the job's tables, so that [`WriteBlocker::gates`] still lists them.
-    async fn drop_triggers(&self, work: &WriteBlockRequest) -> Result<()> {
-        let _ = work;
-        Ok(())
-    }
+    async fn drop_triggers(&self, work: &WriteBlockRequest) -> Result<()>;
 
     /// Returns whether the triggers of the `other` job cover any existing row of this job.
-    async fn overlaps(&self, work: &WriteBlockRequest, other: &str) -> Result<bool> {
-        let _ = (work, other);
-        Ok(false)
-    }
+    async fn overlaps(&self, work: &WriteBlockRequest, other: &str) -> Result<bool>;
 
-    /// Describes the values that the sequences and auto-increment columns of the tables generate.
-    async fn key_generators(&self, work: &WriteBlockRequest) -> Result<Vec<KeyGenerator>> {
-        Ok(KeyGenerator::for_auto_increment(&work.tables, 1, 1))
-    }
-
-    /// Returns the offset and increment of a target's auto-increment columns, or `None` if each of them
-    /// has a sequence.
-    async fn auto_increment_series(&self) -> Result<Option<(u64, u64)>> {
-        Ok(Some((1, 1)))
-    }
-
-    /// Describes all sequences of the database, and their links to the columns of `tables`.
-    async fn shard_sequences(
-        &self,
-        role: Role,
-        tables: &[TableSchema],
-    ) -> Result<Vec<ShardSequence>> {
-        let _ = (role, tables);
-        Ok(Vec::new())
-    }
-
-    /// Applies `changes`. No application may use their sequences meanwhile.
-    async fn interleave_sequences(
-        &self,
-        work: &WriteBlockRequest,
-        changes: &[SeriesChange],
-    ) -> Result<()> {
-        let _ = (work, changes);
-        Ok(())
-    }
-
-    /// Returns the statements with which a user applies a change to a sequence that is in use.
-    fn interleave_script(&self, _change: &SeriesChange) -> String {
-        String::new()
-    }
-
-    /// Returns the next value of every sequence and AUTO_INCREMENT column, even if rows with
-    /// earlier values were deleted.
-    async fn numbers(&self, work: &WriteBlockRequest) -> Result<Vec<SequenceValue>>;
-
-    /// Advances sequences and AUTO_INCREMENT values to `numbers` and past all existing rows. Never
-    /// moves them backward.
-    async fn raise(&self, work: &WriteBlockRequest, numbers: &[SequenceValue]) -> Result<()>;
-
-    /// Like [`WriteBlocker::raise`], for values from a server of the same engine. Sequences that
-    /// are independent of table rows continue from exactly these values.
-    async fn continue_counters(
-        &self,
-        work: &WriteBlockRequest,
-        numbers: &[SequenceValue],
-    ) -> Result<()> {
-        self.raise(work, numbers).await
-    }
-
-    /// Like [`WriteBlocker::continue_counters`], but also moves sequences backward, because the other
-    /// side may have restarted them. Only for a side whose sequences nothing else uses.
-    async fn reset_counters(
-        &self,
-        work: &WriteBlockRequest,
-        numbers: &[SequenceValue],
-    ) -> Result<()> {
-        self.continue_counters(work, numbers).await
-    }
-
-    /// Returns a new baseline from which [`WriteBlocker::others`] detects external writes to the
+    /// Returns a new baseline from which [`WriteBlocker::external_writes`] detects external writes to the
     /// target's tables. `baseline` is the stored baseline. Returns `None` if that baseline is still
     /// valid or the engine cannot detect such writes.
-    async fn watch(
+    async fn new_write_baseline(
         &self,
         work: &WriteBaselineRequest,
         baseline: Option<&str>,
-    ) -> Result<Option<String>> {
-        let _ = (work, baseline);
-        Ok(None)
-    }
+    ) -> Result<Option<String>>;
 
     /// Reports whether clients other than Sterna wrote to the tables between the stored baseline
     /// and the enabling of the write block.
-    async fn others(&self, work: &WriteBlockRequest) -> Result<ExternalWrites> {
-        let _ = work;
-        Ok(ExternalWrites::Unknown(
-            "this engine cannot detect writes by other clients".to_owned(),
-        ))
-    }
+    async fn external_writes(&self, work: &WriteBlockRequest) -> Result<ExternalWrites>;
 }
 
 /// The write blocks found in a database. See [`WriteBlocker::gates`].
@@ -276,7 +180,7 @@ impl InstalledWriteBlock {
     }
 }
 
-/// The target tables on which to detect external writes. See [`WriteBlocker::watch`].
+/// The target tables on which to detect external writes. See [`WriteBlocker::new_write_baseline`].
 #[derive(Clone, Debug)]
 pub struct WriteBaselineRequest {
     pub job: JobUid,
