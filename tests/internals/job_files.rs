@@ -1,6 +1,6 @@
 //! Job files of any content are read in linear time into a valid job or a list of problems.
 
-#[path = "../../src/config/toml_yaml_json_parsing.rs"]
+#[path = "../../cli/src/config/toml_yaml_json_parsing.rs"]
 mod syntax;
 
 use std::path::Path;

@@ -11,7 +11,8 @@ fn engine_specific_code_stays_in_engine_folders() {
     let mut found = Vec::new();
     for (path, text) in rust_sources() {
         let code_dirs = [
-            "src/",
+            "cli/",
+            "drill/",
             "common/src/",
             "control/src/",
             "coordinator/src/",

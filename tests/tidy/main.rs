@@ -53,7 +53,8 @@ const LAYER_RULES: &[LayerRule] = &[
     },
     LayerRule {
         within: &[
-            "src/",
+            "cli/",
+            "drill/",
             "common/",
             "control/",
             "store/",
@@ -68,7 +69,8 @@ const LAYER_RULES: &[LayerRule] = &[
     },
     LayerRule {
         within: &[
-            "src/",
+            "cli/",
+            "drill/",
             "common/",
             "control/",
             "store/",
@@ -82,7 +84,8 @@ const LAYER_RULES: &[LayerRule] = &[
     },
     LayerRule {
         within: &[
-            "src/",
+            "cli/",
+            "drill/",
             "common/",
             "control/",
             "store/",
@@ -107,7 +110,8 @@ const LAYER_RULES: &[LayerRule] = &[
     },
     LayerRule {
         within: &[
-            "src/",
+            "cli/",
+            "drill/",
             "common/src/",
             "control/src/",
             "store/src/",
@@ -139,7 +143,8 @@ const LAYER_RULES: &[LayerRule] = &[
     },
     LayerRule {
         within: &[
-            "src/",
+            "cli/",
+            "drill/",
             "common/",
             "control/",
             "store/",
