@@ -5,7 +5,9 @@
 use std::sync::Arc;
 
 use crate::state::table::transition::ReloadEvent;
-use crate::state::{Applied, EventKind, Intent, Job, Phase, Rejected, State, Task, TaskStage};
+use crate::state::{
+    Applied, Ending, EventKind, Intent, Job, Phase, Rejected, State, Task, TaskStage,
+};
 use common::base::error_code::{Code, Failure};
 use common::base::id::{JobId, TableNo, WorkerId};
 use common::base::limits::FINAL_SCHEMA_CHECKS_MAX;
@@ -158,8 +160,13 @@ impl State {
                  from the source: {}",
                 job.spec.name, job.uid, failure.what
             );
+            // Cancelling would turn a finished migration into a cancelled one.
+            let verb = match job.ending() {
+                Some(Ending::Completed) => "resume",
+                _ => "cancel",
+            };
             failure = failure.fix(format!(
-                "sterna cancel -j {}: retries the cleanup once the source is reachable",
+                "sterna {verb} -j {}: retries the cleanup once the source is reachable",
                 job.spec.name
             ));
         }
