@@ -173,3 +173,24 @@ async fn neither_cdc_nor_a_repair_corrupts_an_index_on_a_local_date_unasked() {
         "{refused}"
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_to_another_engine_knows_the_zone_of_the_source() {
+    let server = MariadbServer::start(&["--default-time-zone=+09:00"]).await;
+    let source = server.create("shop").await;
+    let table = "CREATE TABLE t (id int PRIMARY KEY, at datetime DEFAULT CURRENT_TIMESTAMP)";
+    server.exec("shop", &[table]).await;
+    let dir = TestDir::new();
+    let archive = format!("file://{}", dir.file("archive"));
+    let target = format!("sqlite:{}", dir.file("copy.db"));
+    let backup = Sterna::new(dir.path(), &["backup", "create", &source, &archive]);
+    backup.ok().await;
+    let restore = || Sterna::new(dir.path(), &["restore", &archive, &target]);
+    let refused = restore().run().await;
+    let accept = "--accept changed-results:t.at";
+    assert!(refused.stderr.contains(accept), "{refused}");
+    restore()
+        .args(&["--accept=changed-results:t.at"])
+        .ok()
+        .await;
+}

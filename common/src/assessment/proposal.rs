@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::behavior::definitions::{self, omitted_definitions, unaccepted_omissions};
+use super::behavior::evidence;
 use super::behavior::server_zones::ServerZones;
 use super::behavior::{column_decisions, own_schema};
 use super::decision::{Decision, JobSetting, list_names};
@@ -15,8 +16,10 @@ use super::planning::{one_time_copy, remaining_catalog};
 use super::scan_result::Resolution;
 use crate::base::error_code::Failure;
 use crate::cutover::reverse_replication_plan::failback_obstacles;
+use crate::plan::mapping::key_collation;
 use crate::plan::{self, Plan};
 use crate::schema::Catalog;
+use crate::schema::inventory::Item;
 use crate::spec::job::JobSpec;
 use crate::verify::TableVerdict;
 
@@ -75,19 +78,26 @@ impl Proposal {
 }
 
 /// Returns the decisions for the scanned job `spec` and its `plan`. A fix of `findings` that changes
-/// a type family becomes a choice.
+/// a type family becomes a choice. `checked` has the items that preflight checks have found.
 pub fn make_decisions(
     catalog: &Catalog,
     (spec, plan): (JobSpec, Plan),
     findings: &mut [Finding],
     scanned: &BTreeMap<String, TableVerdict>,
     zones: &ServerZones,
+    mut checked: Vec<Item>,
 ) -> Vec<Decision> {
+    let keys = evidence::differently_compared_keys(&plan, scanned);
+    if !keys.is_empty() {
+        // The check has seen only the first rows.
+        checked.retain(|item| item.name != key_collation::NAME);
+        checked.push(key_collation::item(&list_names(&keys)));
+    }
     let mut decisions = group_findings(&spec, &plan, findings);
     // The check `omissions` reports why a job cannot be planned with its schema objects.
     let mut job = Proposal::new(catalog, spec.clone()).unwrap_or(Proposal { spec, plan });
     if job.spec.target.is_archive() {
-        decisions.extend(unaccepted_omissions(&job.spec, &job.plan, zones));
+        decisions.extend(unaccepted_omissions(&job.spec, &job.plan, zones, &checked));
         return decisions;
     }
     let omissions_position = decisions.len();
@@ -108,7 +118,7 @@ pub fn make_decisions(
         decisions.push(decision);
     }
     // A fix, such as a case-insensitive type, can make an acceptance unnecessary.
-    let omissions = unaccepted_omissions(&job.spec, &job.plan, zones);
+    let omissions = unaccepted_omissions(&job.spec, &job.plan, zones, &checked);
     decisions.splice(omissions_position..omissions_position, omissions);
     decisions.extend(definitions::remaining_differences(&job.spec, &job.plan));
     decisions.extend(own_schema::advise(&job.spec, &job.plan));

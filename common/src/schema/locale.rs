@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 pub struct DatabaseLocale {
     /// The value of each option of `CREATE DATABASE` that is set.
     pub settings: BTreeMap<String, String>,
-    /// The time zone of an ordinary session, on an engine whose databases can each have their own.
+    /// The time zone of an ordinary session, in a backup and on an engine whose databases can each
+    /// have their own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time_zone: Option<String>,
 }
@@ -48,6 +49,11 @@ impl DatabaseLocale {
     /// Returns whether the two databases convert the case of letters differently.
     pub fn converts_case_unlike(&self, other: &DatabaseLocale) -> bool {
         self.case_rules() != other.case_rules()
+    }
+
+    /// Returns whether the database converts the case of ASCII letters only.
+    pub fn converts_only_ascii(&self) -> bool {
+        self.case_rules() == Some(CaseRules::Ascii)
     }
 
     /// Returns `None` for an engine whose columns have their own rules.

@@ -65,7 +65,9 @@ pub async fn inspect(spec: &JobSpec, secrets: &Secrets) -> Result<AssessmentInpu
 pub async fn server_zones(spec: &JobSpec, secrets: &Secrets) -> ServerZones {
     let ends = [&spec.source, &spec.target].map(|end| connector::open(end, secrets));
     match &ends {
-        [Ok(source), Ok(target)] => read_zones(&**source, &**target).await.unwrap_or_default(),
+        [Ok(source), Ok(target)] => read_zones(&**source, &**target, spec)
+            .await
+            .unwrap_or_default(),
         _ => ServerZones::default(),
     }
 }
@@ -73,9 +75,13 @@ pub async fn server_zones(spec: &JobSpec, secrets: &Secrets) -> ServerZones {
 pub(super) async fn read_zones(
     source: &dyn Connector,
     target: &dyn Connector,
+    spec: &JobSpec,
 ) -> Result<ServerZones> {
     Ok(ServerZones {
-        source: source.monitor().default_time_zone().await?,
+        source: match spec.source.is_archive() {
+            true => (source.locale(spec).await?).and_then(|locale| locale.time_zone),
+            false => source.monitor().default_time_zone().await?,
+        },
         target: target.monitor().default_time_zone().await?,
     })
 }

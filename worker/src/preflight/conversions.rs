@@ -1,5 +1,5 @@
 //! Asks what only the user knows about the values that a migration converts: their time zone, their
-//! encoding, and whether accents matter. A reload and reverse replication continue with the answers of
+//! encoding, and how their keys compare. A reload and reverse replication continue with the answers of
 //! their parent job.
 
 use common::assessment::behavior::server_zones::{ServerZones, TIME_ZONE_CHECK};
@@ -11,7 +11,7 @@ use common::spec::job::JobSpec;
 use connector_base::shared::preflight::check_result_builders::check_not_run;
 use connector_base::{Connector, Result, Role};
 
-use super::{accented_keys, assessment_input, text_encoding};
+use super::{assessment_input, key_collation, text_encoding};
 use crate::task::inspect::planned_catalog::PlannedCatalog;
 
 /// Checks the conversions of a new job.
@@ -33,12 +33,14 @@ pub(super) async fn check(
         return Vec::new();
     };
     let mut checks = Vec::from_iter(text_encoding::check(source, &plan).await);
-    checks.extend(accented_keys::check(source, &plan).await);
+    checks.extend(key_collation::check(source, target, spec, &plan).await);
     if ServerZones::are_needed(spec, &plan) {
-        checks.extend(match assessment_input::read_zones(source, target).await {
-            Ok(zones) => zones.check(spec, &plan),
-            Err(error) => Some(check_not_run(TIME_ZONE_CHECK, CheckScope::Both, error)),
-        });
+        checks.extend(
+            match assessment_input::read_zones(source, target, spec).await {
+                Ok(zones) => zones.check(spec, &plan),
+                Err(error) => Some(check_not_run(TIME_ZONE_CHECK, CheckScope::Both, error)),
+            },
+        );
     }
     checks
 }
@@ -53,7 +55,7 @@ pub(crate) async fn review(
     let garbled = text_encoding::check(source, plan).await;
     let mut items = garbled.map(|check| check.items).unwrap_or_default();
     if ServerZones::are_needed(spec, plan) {
-        let zones = assessment_input::read_zones(source, target).await?;
+        let zones = assessment_input::read_zones(source, target, spec).await?;
         items.extend(zones.changed_definitions(spec, plan));
         items.extend(zones.assumed_utc(spec, plan));
     }

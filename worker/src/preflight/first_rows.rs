@@ -2,30 +2,27 @@
 
 use std::time::Duration;
 
+use common::plan::mapping::key_collation::ColumnTest;
 use common::plan::{Plan, TablePlan};
-use common::schema::{CellForm, Column, TableSchema};
+use common::schema::{CellForm, TableSchema};
 use connector_base::{Connector, ReadRequest, Result};
 
 const DEADLINE: Duration = Duration::from_secs(5);
 
-/// Returns the table and column names of those `candidates` in which a value `matches`. The search ends
-/// at a deadline, and skips a table that cannot be read, which other checks report.
+/// Returns the table and column names in which a value fails one of the `tests` of its table. The search
+/// ends at a deadline, and skips a table that cannot be read, which other checks report.
 pub(super) async fn find_columns(
     source: &dyn Connector,
     plan: &Plan,
-    candidates: fn(&Plan, &TablePlan) -> Vec<Column>,
-    matches: &(dyn Fn(&Column, &[u8]) -> bool + Sync),
+    tests: &(dyn Fn(&TablePlan) -> Vec<ColumnTest> + Sync),
 ) -> Vec<(String, String)> {
     let mut found = Vec::new();
     let searching = async {
         for table in &plan.tables {
-            let columns = candidates(plan, table);
-            if table.form == CellForm::Canonical && !columns.is_empty() {
-                let table = TableSchema {
-                    columns,
-                    ..table.source.clone()
-                };
-                found.extend(search(source, &table, matches).await.unwrap_or_default());
+            let tests = tests(table);
+            if table.form == CellForm::Canonical && !tests.is_empty() {
+                let failed = search(source, &table.source, &tests).await;
+                found.extend(failed.unwrap_or_default());
             }
         }
     };
@@ -36,14 +33,21 @@ pub(super) async fn find_columns(
 async fn search(
     source: &dyn Connector,
     table: &TableSchema,
-    matches: &(dyn Fn(&Column, &[u8]) -> bool + Sync),
+    tests: &[ColumnTest],
 ) -> Result<Vec<(String, String)>> {
-    let mut reader = source.read(ReadRequest::all_rows(table)).await?;
+    let mut columns = Vec::from_iter(tests.iter().map(|(column, _)| column.clone()));
+    columns.dedup();
+    let table = TableSchema {
+        columns,
+        ..table.clone()
+    };
+    let mut reader = source.read(ReadRequest::all_rows(&table)).await?;
     let batch = reader.next().await?.unwrap_or_default();
-    let columns = table.columns.iter().enumerate().filter(|(index, column)| {
-        let cells = batch.cells().skip(*index).step_by(table.columns.len());
-        cells.flatten().any(|cell| matches(column, cell))
+    let failed = table.columns.iter().enumerate().filter(|(index, column)| {
+        let cells = || batch.cells().skip(*index).step_by(table.columns.len());
+        let mut own = tests.iter().filter(|(tested, _)| tested == *column);
+        own.any(|(_, passes)| !cells().flatten().all(passes))
     });
-    let names = columns.map(|(_, column)| (table.full_name(), column.name.clone()));
+    let names = failed.map(|(_, column)| (table.full_name(), column.name.clone()));
     Ok(names.collect())
 }

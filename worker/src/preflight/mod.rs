@@ -3,7 +3,6 @@
 //!
 //! `sterna check`, `sterna plan` and the inspect task run them. No check modifies a database.
 
-mod accented_keys;
 pub(crate) mod access_control;
 pub(crate) mod access_widening;
 pub mod assessment_input;
@@ -19,6 +18,7 @@ mod generated_columns;
 pub mod group;
 pub(crate) mod hazard_notes;
 mod index_and_key_name_conflicts;
+mod key_collation;
 mod locale;
 pub(crate) mod lock_waits;
 pub(crate) mod overwrite_after_cutover;
@@ -52,6 +52,7 @@ use connector_base::{CheckRequest, Connector, Error, Inspection, Result, Role, T
 
 pub use self::overwritten_tables::{OverwrittenTable, find_overwritten_tables, list_target_tables};
 use self::table_sync::{deferred_tables, sync_pause};
+pub use self::text_encoding::TEXT_ENCODING_CHECK;
 use crate::connector;
 use crate::runtime::saved_row_store::SavedRowStore;
 use crate::task::copy::large_objects;

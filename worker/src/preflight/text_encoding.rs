@@ -3,22 +3,23 @@
 
 use common::base::error_code::Code;
 use common::engine::value_storage::SpecialType;
+use common::plan::mapping::key_collation::ColumnTest;
 use common::plan::preflight_result::{Check, CheckScope};
 use common::plan::{Plan, TablePlan};
 use common::row::conversion::encoding::looks_like_utf8_in_latin1;
-use common::schema::Column;
 use common::schema::inventory::{Consequence, Item, Reason};
 use connector_base::Connector;
 use connector_base::shared::preflight::check_result_builders::format_name_list;
 
 use super::first_rows;
 
+pub const TEXT_ENCODING_CHECK: &str = "text-encoding";
 const FIX: &str = "pass --source-encoding utf-8, or utf-8,latin1 if some values really are latin1";
 
 /// Returns `None` if nothing suspicious was found in time.
 pub(super) async fn check(source: &dyn Connector, plan: &Plan) -> Option<Check> {
-    let is_garbled = |_: &Column, cell: &[u8]| looks_like_utf8_in_latin1(cell);
-    let found = first_rows::find_columns(source, plan, converted_columns, &is_garbled).await;
+    let tests = |table: &TablePlan| converted_columns(plan, table);
+    let found = first_rows::find_columns(source, plan, &tests).await;
     let items = Vec::from_iter(found.into_iter().map(|(table, column)| {
         let name = format!("{table}.{column}");
         Item::omitted(
@@ -38,18 +39,23 @@ pub(super) async fn check(source: &dyn Connector, plan: &Plan) -> Option<Check> 
         "these latin1 columns appear to hold UTF-8: {}",
         format_name_list(&names)
     );
-    let check = Check::warning("text-encoding", CheckScope::Source, Code::CheckFound, found)
-        .means("a character such as é would arrive as Ã©")
-        .fix(format!("-- {FIX}"));
+    let check = Check::warning(
+        TEXT_ENCODING_CHECK,
+        CheckScope::Source,
+        Code::CheckFound,
+        found,
+    )
+    .means("a character such as é would arrive as Ã©")
+    .fix(format!("-- {FIX}"));
     Some(check.with_items(items))
 }
 
 /// Returns the source columns that the job converts from `latin1`.
-fn converted_columns(plan: &Plan, table: &TablePlan) -> Vec<Column> {
+fn converted_columns(plan: &Plan, table: &TablePlan) -> Vec<ColumnTest> {
     let [reader, writer] = [&plan.source, &plan.target].map(|end| end.engine.dialect().values());
     let latin1 = Some(SpecialType::Latin1Text);
     let pairs = table.rows().copied_columns().zip(table.written());
-    let mut columns = Vec::new();
+    let mut columns: Vec<ColumnTest> = Vec::new();
     for ((row, target), verdict) in pairs.zip(&table.columns) {
         if let Some(column) = table.source.column(table.source_name(&row.name))
             && reader.special_type(column) == latin1
@@ -57,7 +63,7 @@ fn converted_columns(plan: &Plan, table: &TablePlan) -> Vec<Column> {
             && column.generated.is_none()
             && verdict.encoding.is_none()
         {
-            columns.push(column.clone());
+            columns.push((column.clone(), |cell| !looks_like_utf8_in_latin1(cell)));
         }
     }
     columns

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use common::assessment::behavior::own_schema::is_schema_history;
+use common::assessment::behavior::server_zones::TIME_ZONE_CHECK;
 use common::assessment::decision::Decision;
 use common::assessment::finding::{Finding, Severity};
 use common::assessment::planning::{ScannableJob, make_scannable, one_time_copy};
@@ -20,8 +21,8 @@ use common::verify::TableVerdict;
 use connector_base::shared::connection::secrets::Secrets;
 use connector_base::shared::preflight::check_result_builders::format_name_list;
 use serde::Serialize;
-use worker::preflight::OverwrittenTable;
 use worker::preflight::assessment_input::{self, AssessmentInput};
+use worker::preflight::{OverwrittenTable, TEXT_ENCODING_CHECK};
 
 use super::{CheckResults, Interruptible, run_checks};
 use crate::cli::{CheckArgs, GlobalArgs};
@@ -91,7 +92,7 @@ pub async fn run(
         }
     };
 
-    let assessment = Box::pin(assess((spec, secrets), &input, job, &scanned)).await;
+    let assessment = Box::pin(assess((spec, secrets), &input, job, &scanned, &checks)).await;
     checks.retain(|it| it.name != assessment_input::BEHAVIOR_CHECK);
     checks.push(summary(&assessment));
     Ok(Ok((checks, Some(assessment))))
@@ -103,13 +104,18 @@ async fn assess(
     input: &AssessmentInput,
     job: ScannableJob,
     scanned: &BTreeMap<String, TableVerdict>,
+    checks: &[Check],
 ) -> Assessment {
     let (catalog, planned) = (&input.catalog, (job.spec.clone(), job.plan.clone()));
     let mut findings = collect_findings(catalog, &input.spec, job, &input.target_tables, scanned);
     findings.splice(..0, target_findings(given, input));
     findings.sort_by_key(|finding| finding.severity);
     let zones = Box::pin(assessment_input::server_zones(given, secrets)).await;
-    let mut decisions = make_decisions(catalog, planned, &mut findings, scanned, &zones);
+    // The assessment answers these two questions itself, with the settings that it proposes.
+    let is_open = |check: &&Check| ![TIME_ZONE_CHECK, TEXT_ENCODING_CHECK].contains(&&*check.name);
+    let items = checks.iter().filter(is_open).flat_map(|check| &check.items);
+    let items = items.cloned().collect();
+    let mut decisions = make_decisions(catalog, planned, &mut findings, scanned, &zones, items);
     if !input.loaded_tables.is_empty() {
         decisions.extend(unlogged_tables(input));
         decisions.extend(idle_sequences(&input.spec, secrets).await);

@@ -179,8 +179,10 @@ pub(crate) fn unaccepted_omissions(
     spec: &JobSpec,
     plan: &Plan,
     zones: &ServerZones,
+    checked: &[Item],
 ) -> Vec<Decision> {
     let mut inventory = plan.inventory();
+    inventory.extend(checked.iter().cloned());
     inventory.extend(zones.changed_definitions(spec, plan));
     let decide = |(consequence, open): (Consequence, Vec<&Item>)| {
         let code = Accepted::for_omission(consequence)?.code();

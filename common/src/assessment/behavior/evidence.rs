@@ -1,11 +1,12 @@
-//! Watches a scan for values that fit the planned type, but not the type that a decision proposes.
-//! Such a column is reported as a [`ColumnProblems`] without problems.
+//! Watches a scan for values that fit the planned type, but not the type that a decision proposes,
+//! or that make a key compare differently. Such a column is reported as a [`ColumnProblems`] without problems.
 
 use std::collections::BTreeMap;
 
 use super::columns::ColumnPair;
 use crate::assessment::scan_result::ColumnProblems;
 use crate::engine::type_name_parser::parse_canonical_type;
+use crate::plan::mapping::key_collation::{self, AsciiLocales};
 use crate::plan::{Plan, TablePlan};
 use crate::row::conversion::Conversion;
 use crate::schema::{CanonicalType as T, Column, Engine, TableSchema};
@@ -18,6 +19,28 @@ pub(crate) type Scanned = BTreeMap<String, TableVerdict>;
 pub(crate) fn is_unopposed(scanned: &Scanned, table: &TablePlan, column: &str) -> bool {
     let found = scanned.get(&table.source.full_name());
     found.is_none_or(|it| it.problems.iter().all(|it| it.column != column))
+}
+
+/// Returns the key columns in which the scan found a value that only the source equates with others.
+pub(crate) fn differently_compared_keys(plan: &Plan, scanned: &Scanned) -> Vec<String> {
+    let mut names = Vec::new();
+    for table in &plan.tables {
+        let name = table.source.full_name();
+        let found = scanned.get(&name).map_or(&[][..], |table| &table.problems);
+        for (column, _) in key_collation::column_tests(plan, table, AsciiLocales::default()) {
+            let is_opposed = found.contains(&opposed_column(column.name.clone()));
+            names.extend(is_opposed.then(|| format!("{name}.{}", column.name)));
+        }
+    }
+    names.dedup();
+    names
+}
+
+fn opposed_column(column: String) -> ColumnProblems {
+    ColumnProblems {
+        column,
+        ..ColumnProblems::default()
+    }
 }
 
 /// Returns the type in which `engine` stores booleans, in lower case.
@@ -70,6 +93,9 @@ impl Evidence {
         for column in lost_booleans(plan, table) {
             watch(&column.source.name, boolean_test(column.source));
         }
+        for (column, test) in key_collation::column_tests(plan, table, AsciiLocales::default()) {
+            watch(&column.name, test);
+        }
         Evidence {
             watched,
             opposed: Vec::new(),
@@ -88,10 +114,6 @@ impl Evidence {
     }
 
     pub(crate) fn finish(self) -> Vec<ColumnProblems> {
-        let entry = |column| ColumnProblems {
-            column,
-            ..ColumnProblems::default()
-        };
-        self.opposed.into_iter().map(entry).collect()
+        self.opposed.into_iter().map(opposed_column).collect()
     }
 }

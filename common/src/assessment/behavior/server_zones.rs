@@ -19,7 +19,8 @@ use crate::sql::translate::{Purpose, Server, Translator, UTC_CAVEAT};
 pub const TIME_ZONE_CHECK: &str = "time-zone";
 const UTC: &str = "UTC";
 
-/// The time zones that the servers give new sessions. A file or backup has none, and counts as UTC.
+/// The time zones that the servers give new sessions. A backup has that of its source. A file has
+/// none, and counts as UTC.
 #[derive(Clone, Debug, Default)]
 pub struct ServerZones {
     pub source: Option<String>,

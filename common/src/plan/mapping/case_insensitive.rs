@@ -42,23 +42,6 @@ pub fn lost_columns(plan: &Plan, table: &TablePlan) -> Vec<LostColumn> {
     }))
 }
 
-/// Returns the source columns of unique keys in which only the source ignores accents or trailing spaces.
-/// Those that stop ignoring case are reported as such instead.
-pub fn stricter_key_columns(plan: &Plan, table: &TablePlan) -> Vec<Column> {
-    let (from, to) = (plan.source.engine, plan.target.engine);
-    let (reader, writer, rows) = (from.dialect(), to.dialect(), table.rows());
-    let pairs = rows.columns.iter().zip(&table.target.columns);
-    let keys = pairs.filter(|(row, target)| {
-        from != to
-            && is_text(to, target)
-            && indexes_and_keys::is_in_unique_key(rows, &row.name)
-            && (reader.pads(row) || reader.ignores_accents(row))
-            && reader.folds_case(row) == writer.folds_case(target)
-    });
-    let columns = keys.filter_map(|(row, _)| table.source_column(row));
-    Vec::from_iter(columns.filter(|column| column.generated.is_none()).cloned())
-}
-
 /// Returns one item for the columns that ignore case on only one side, because of a cast, the job's
 /// setting, or a table among the `existing` ones. It needs acceptance if one of them is in a unique key.
 pub(crate) fn changed_sensitivity(

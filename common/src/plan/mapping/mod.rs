@@ -12,6 +12,7 @@ mod column_fidelity;
 mod comments;
 mod conversions;
 mod existing_tables;
+pub mod key_collation;
 mod name_validation;
 pub(super) mod patched_definition;
 #[cfg(test)]

@@ -87,6 +87,7 @@ in advance and reports what it omits.
 - Defaults that are invalid for the column's type (SQLite accepts `INT DEFAULT 7.89`) and foreign key
   actions that the target does not support are omitted, each with a note.
 - An indexed JSON column gets PostgreSQL's binary JSON type, because `json` has no order.
+- JSON that is stored as text, as it always is in SQLite, is not validated when an application writes it.
 - A SQLite column can hold values of any storage class, so Sterna infers its type from its values. A
   value of another class that is found later is a `storage-class` loss.
 ";

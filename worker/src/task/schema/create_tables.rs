@@ -62,7 +62,9 @@ pub(crate) async fn run(ctx: &TaskContext) -> Result<TaskResult> {
     let mut omitted = Vec::new();
     if plan.target.archive.is_some() {
         omitted = Box::pin(back_up_accounts(ctx)).await?;
-        if let Some(locale) = ctx.source()?.locale(&ctx.job.spec).await? {
+        let source = ctx.source()?;
+        if let Some(mut locale) = source.locale(&ctx.job.spec).await? {
+            locale.time_zone = source.monitor().default_time_zone().await?;
             ctx.target()?.writable()?.record_locale(&locale).await?;
         }
     }

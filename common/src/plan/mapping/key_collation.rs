@@ -1,0 +1,87 @@
+//! Finds the key columns in which only the source equates some values: those that differ in accents,
+//! in trailing spaces, or in the case of letters outside ASCII.
+//!
+//! Nearly every MySQL key is such a column, so a job needs acceptance only if a key holds such a value.
+
+use crate::engine::CaseRules;
+use crate::engine::mapping::indexes_and_keys::is_in_unique_key;
+use crate::plan::{Plan, TablePlan};
+use crate::schema::inventory::{Consequence, Item, Reason};
+use crate::schema::{CanonicalType, Column};
+
+/// The name of the item and of the check.
+pub const NAME: &str = "key-collation";
+pub const EFFECT: &str =
+    "lookups, joins and unique keys on the target distinguish values that the source equates";
+
+/// Whether the locale of each database converts the case of ASCII letters only.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct AsciiLocales {
+    pub source: bool,
+    pub target: bool,
+}
+
+/// A source column, with a test that a value fails if only the source equates it with another one.
+pub type ColumnTest = (Column, fn(&[u8]) -> bool);
+
+/// Returns the tests for the columns of a table's unique and foreign keys. A column that stops ignoring
+/// case is reported as such instead.
+pub fn column_tests(plan: &Plan, table: &TablePlan, locales: AsciiLocales) -> Vec<ColumnTest> {
+    let (from, to) = (plan.source.engine, plan.target.engine);
+    let (reader, writer, rows) = (from.dialect(), to.dialect(), table.rows());
+    let mut tests: Vec<ColumnTest> = Vec::new();
+    for (row, target) in rows.columns.iter().zip(&table.target.columns) {
+        let mut foreign_keys = rows.foreign_keys.iter();
+        let is_compared = from != to
+            && matches!(target.canonical, CanonicalType::Text { .. })
+            && reader.folds_case(row) == writer.folds_case(target)
+            && (is_in_unique_key(rows, &row.name)
+                || foreign_keys.any(|key| key.columns.contains(&row.name)));
+        let source = table.source_column(row);
+        let Some(column) = source.filter(|column| is_compared && column.generated.is_none()) else {
+            continue;
+        };
+        if reader.ignores_accents(row) {
+            tests.push((column.clone(), |cell| !has_letter(cell, is_accented)));
+        }
+        if reader.pads(row) {
+            tests.push((column.clone(), |cell| !cell.ends_with(b" ")));
+        }
+        let ascii = Some(CaseRules::Ascii);
+        if reader.folds_case(row)
+            && !(locales.source || reader.case_folding(rows, row) == ascii)
+            && (locales.target || writer.case_folding(&table.target, target) == ascii)
+        {
+            tests.push((column.clone(), |cell| !has_letter(cell, has_other_case)));
+        }
+    }
+    tests
+}
+
+/// Describes the `columns` that hold a value which fails its test.
+pub fn describe(columns: &str) -> String {
+    format!(
+        "these keys hold accents, trailing spaces or non-ASCII letters that only the source treats \
+         as variants: {columns}"
+    )
+}
+
+/// Returns the item that stands for all such `columns`.
+pub fn item(columns: &str) -> Item {
+    Item::omitted("text", NAME, Reason::NoEquivalent, Consequence::Results)
+        .with_note(format!("{}; {EFFECT}", describe(columns)))
+}
+
+fn has_letter(cell: &[u8], matches: fn(char) -> bool) -> bool {
+    !cell.is_ascii() && String::from_utf8_lossy(cell).chars().any(matches)
+}
+
+/// Matches the Latin and Greek letters with an accent, the combining accents, and `ё`.
+fn is_accented(letter: char) -> bool {
+    matches!(letter, 'À'..='ɏ' | 'Ḁ'..='ῼ' | '\u{300}'..='\u{36f}' | 'ё' | 'Ё')
+        || matches!(letter, 'Ά'..='ΐ' | 'Ϊ'..='ΰ' | 'ϊ'..='ώ')
+}
+
+fn has_other_case(letter: char) -> bool {
+    !letter.is_ascii() && (letter.is_lowercase() || letter.is_uppercase())
+}
