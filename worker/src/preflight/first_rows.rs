@@ -7,26 +7,26 @@ use common::plan::{Plan, TablePlan};
 use common::schema::{CellForm, TableSchema};
 use connector_base::{Connector, ReadRequest, Result};
 
-const DEADLINE: Duration = Duration::from_secs(5);
+/// One deadline for all tables would leave the last ones of a large or distant source unread.
+const TABLE_DEADLINE: Duration = Duration::from_secs(5);
 
 /// Returns the table and column names in which a value fails one of the `tests` of its table. The search
-/// ends at a deadline, and skips a table that cannot be read, which other checks report.
+/// skips a table that cannot be read in time, which other checks report.
 pub(super) async fn find_columns(
     source: &dyn Connector,
     plan: &Plan,
     tests: &(dyn Fn(&TablePlan) -> Vec<ColumnTest> + Sync),
 ) -> Vec<(String, String)> {
     let mut found = Vec::new();
-    let searching = async {
-        for table in &plan.tables {
-            let tests = tests(table);
-            if table.form == CellForm::Canonical && !tests.is_empty() {
-                let failed = search(source, &table.source, &tests).await;
-                found.extend(failed.unwrap_or_default());
+    for table in &plan.tables {
+        let tests = tests(table);
+        if table.form == CellForm::Canonical && !tests.is_empty() {
+            let searching = Box::pin(search(source, &table.source, &tests));
+            if let Ok(Ok(failed)) = tokio::time::timeout(TABLE_DEADLINE, searching).await {
+                found.extend(failed);
             }
         }
-    };
-    let _ = tokio::time::timeout(DEADLINE, Box::pin(searching)).await;
+    }
     found
 }
 

@@ -11,7 +11,7 @@ use connector_base::shared::preflight::check_result_builders::format_name_list;
 
 use super::first_rows;
 
-/// Returns `None` if no such value was found in time.
+/// Returns `None` if no such value was found.
 pub(super) async fn check(
     source: &dyn Connector,
     target: &dyn Connector,

@@ -16,7 +16,7 @@ use super::first_rows;
 pub const TEXT_ENCODING_CHECK: &str = "text-encoding";
 const FIX: &str = "pass --source-encoding utf-8, or utf-8,latin1 if some values really are latin1";
 
-/// Returns `None` if nothing suspicious was found in time.
+/// Returns `None` if nothing suspicious was found.
 pub(super) async fn check(source: &dyn Connector, plan: &Plan) -> Option<Check> {
     let tests = |table: &TablePlan| converted_columns(plan, table);
     let found = first_rows::find_columns(source, plan, &tests).await;
