@@ -315,43 +315,6 @@ async fn utf8_in_latin1_columns_is_reported_and_decoded() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn keys_whose_values_compare_differently_need_acceptance() {
-    let source = "CREATE TABLE t (login varchar(9) PRIMARY KEY, city varchar(9) UNIQUE,
-            tag varchar(9) COLLATE utf8mb4_bin UNIQUE, mail varchar(9) UNIQUE,
-            exact varchar(9) COLLATE utf8mb4_bin UNIQUE, note text) CHARSET utf8mb4;
-        CREATE TABLE u (login varchar(9) REFERENCES t (login)) CHARSET utf8mb4;
-        INSERT INTO t VALUES ('Rene', 'москва', 'new ', '東京', 'é', 'Köln');
-        INSERT INTO u VALUES ('René')";
-    // `NOCASE` folds only ASCII letters.
-    for (to, names) in [
-        (Postgres, ": t.tag, u.login;"),
-        (Sqlite, ": t.city, t.tag, u.login;"),
-    ] {
-        let job = Migration::new((Mariadb, source), (to, "")).await;
-        let refused = job.env.clone(&job.source, &job.target, &[]).run().await;
-        for word in ["ST2011", names, "changed-results:key-collation"] {
-            assert!(refused.stderr.contains(word), "{refused}");
-        }
-        job.source.exec(&["DELETE FROM u"]).await;
-        job.assess(&[]).await;
-        job.enable_choices();
-        job.run_job("clone", &[]).await.expect_ok();
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn the_assessment_finds_an_accent_in_the_last_key() {
-    let source = "CREATE TABLE t (id int PRIMARY KEY, login varchar(20) UNIQUE) CHARSET utf8mb4;
-        INSERT INTO t SELECT seq, IF(seq < 120000, CONCAT('user', seq), 'zoë') FROM seq_1_to_120000";
-    let job = Migration::new((Mariadb, source), (Sqlite, "")).await;
-    let report = job.assess(&[]).await;
-    let mut checks = report["checks"].as_array().expect("checks").iter();
-    assert!(checks.all(|check| check["name"] != "key-collation"));
-    let file = std::fs::read_to_string(job.job_path()).expect("written");
-    assert!(file.contains("changed-results:key-collation"), "{file}");
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn invalid_json_is_reported_and_arrives_as_text() {
     let source = "CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1);
         ALTER TABLE t ADD doc json NOT NULL; INSERT INTO t VALUES (2, '{}')";

@@ -7,4 +7,5 @@ mod findings;
 pub(crate) mod fixture;
 mod generated_columns;
 mod job_files;
+mod key_collation;
 mod time_zones;

@@ -3,6 +3,7 @@
 pub mod batch;
 pub mod canonical_text;
 pub mod cell_encoding;
+pub mod column_search;
 pub mod conversion;
 pub mod digest;
 pub mod json_normalization;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use common::plan::mapping::key_collation::ColumnTest;
 use common::plan::{Plan, TablePlan};
+use common::row::column_search::{ColumnSearch, ColumnTest};
 use common::schema::{CellForm, TableSchema};
 use connector_base::{Connector, ReadRequest, Result};
 
@@ -21,7 +21,7 @@ pub(super) async fn find_columns(
     for table in &plan.tables {
         let tests = tests(table);
         if table.form == CellForm::Canonical && !tests.is_empty() {
-            let searching = Box::pin(search(source, &table.source, &tests));
+            let searching = Box::pin(search(source, &table.source, tests));
             if let Ok(Ok(failed)) = tokio::time::timeout(TABLE_DEADLINE, searching).await {
                 found.extend(failed);
             }
@@ -33,21 +33,11 @@ pub(super) async fn find_columns(
 async fn search(
     source: &dyn Connector,
     table: &TableSchema,
-    tests: &[ColumnTest],
+    tests: Vec<ColumnTest>,
 ) -> Result<Vec<(String, String)>> {
-    let mut columns = Vec::from_iter(tests.iter().map(|(column, _)| column.clone()));
-    columns.dedup();
-    let table = TableSchema {
-        columns,
-        ..table.clone()
-    };
-    let mut reader = source.read(ReadRequest::all_rows(&table)).await?;
-    let batch = reader.next().await?.unwrap_or_default();
-    let failed = table.columns.iter().enumerate().filter(|(index, column)| {
-        let cells = || batch.cells().skip(*index).step_by(table.columns.len());
-        let mut own = tests.iter().filter(|(tested, _)| tested == *column);
-        own.any(|(_, passes)| !cells().flatten().all(passes))
-    });
-    let names = failed.map(|(_, column)| (table.full_name(), column.name.clone()));
-    Ok(names.collect())
+    let mut search = ColumnSearch::new(table, tests);
+    let mut reader = source.read(ReadRequest::all_rows(&search.table)).await?;
+    search.observe(&reader.next().await?.unwrap_or_default());
+    let names = search.failed_columns().into_iter();
+    Ok(names.map(|column| (table.full_name(), column)).collect())
 }

@@ -18,10 +18,7 @@ pub(super) async fn check(
     spec: &JobSpec,
     plan: &Plan,
 ) -> Option<Check> {
-    let locales = AsciiLocales {
-        source: has_ascii_locale(source, spec).await,
-        target: has_ascii_locale(target, spec).await,
-    };
+    let locales = read_locales(source, target, spec).await;
     let tests = |table: &TablePlan| key_collation::column_tests(plan, table, locales);
     let found = first_rows::find_columns(source, plan, &tests).await;
     if found.is_empty() {
@@ -32,6 +29,17 @@ pub(super) async fn check(
     let found = key_collation::describe(&names);
     let check = Check::warning(NAME, CheckScope::Source, Code::CheckFound, found).means(EFFECT);
     Some(check.with_items([key_collation::item(&names)]))
+}
+
+pub(crate) async fn read_locales(
+    source: &dyn Connector,
+    target: &dyn Connector,
+    spec: &JobSpec,
+) -> AsciiLocales {
+    AsciiLocales {
+        source: has_ascii_locale(source, spec).await,
+        target: has_ascii_locale(target, spec).await,
+    }
 }
 
 /// Other checks report a database that cannot be read.

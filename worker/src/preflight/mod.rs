@@ -18,7 +18,7 @@ mod generated_columns;
 pub mod group;
 pub(crate) mod hazard_notes;
 mod index_and_key_name_conflicts;
-mod key_collation;
+pub(crate) mod key_collation;
 mod locale;
 pub(crate) mod lock_waits;
 pub(crate) mod overwrite_after_cutover;

@@ -3,9 +3,9 @@
 
 use common::base::error_code::Code;
 use common::engine::value_storage::SpecialType;
-use common::plan::mapping::key_collation::ColumnTest;
 use common::plan::preflight_result::{Check, CheckScope};
 use common::plan::{Plan, TablePlan};
+use common::row::column_search::ColumnTest;
 use common::row::conversion::encoding::looks_like_utf8_in_latin1;
 use common::schema::inventory::{Consequence, Item, Reason};
 use connector_base::Connector;

@@ -6,8 +6,10 @@
 use crate::engine::CaseRules;
 use crate::engine::mapping::indexes_and_keys::is_in_unique_key;
 use crate::plan::{Plan, TablePlan};
-use crate::schema::inventory::{Consequence, Item, Reason};
+use crate::row::column_search::ColumnTest;
+use crate::schema::inventory::{Consequence, Inventory, Item, Reason};
 use crate::schema::{CanonicalType, Column};
+use crate::spec::job::JobSpec;
 
 /// The name of the item and of the check.
 pub const NAME: &str = "key-collation";
@@ -21,12 +23,33 @@ pub struct AsciiLocales {
     pub target: bool,
 }
 
-/// A source column, with a test that a value fails if only the source equates it with another one.
-pub type ColumnTest = (Column, fn(&[u8]) -> bool);
-
-/// Returns the tests for the columns of a table's unique and foreign keys. A column that stops ignoring
-/// case is reported as such instead.
+/// Returns the tests for the source's columns. A value fails if only the source equates it with another.
 pub fn column_tests(plan: &Plan, table: &TablePlan, locales: AsciiLocales) -> Vec<ColumnTest> {
+    key_tests(plan, table, locales, |row, _| table.source_column(row))
+}
+
+/// Like [`column_tests`], for the target's columns.
+pub fn target_tests(plan: &Plan, table: &TablePlan, locales: AsciiLocales) -> Vec<ColumnTest> {
+    key_tests(plan, table, locales, |_, target| Some(target))
+}
+
+/// Returns whether the job must still search its keys before a cutover and at its end.
+pub fn needs_review(spec: &JobSpec) -> bool {
+    let mut inventory = Inventory::default();
+    inventory.extend([item("")]);
+    spec.loads_live_database()
+        && !spec.has_earlier_defaults
+        && !inventory.unaccepted(spec).is_empty()
+}
+
+/// Tests the column that `choose` selects for each column of a unique or foreign key. A column that
+/// stops ignoring case is reported as such instead.
+fn key_tests<'a>(
+    plan: &Plan,
+    table: &'a TablePlan,
+    locales: AsciiLocales,
+    choose: impl Fn(&'a Column, &'a Column) -> Option<&'a Column>,
+) -> Vec<ColumnTest> {
     let (from, to) = (plan.source.engine, plan.target.engine);
     let (reader, writer, rows) = (from.dialect(), to.dialect(), table.rows());
     let mut tests: Vec<ColumnTest> = Vec::new();
@@ -37,8 +60,8 @@ pub fn column_tests(plan: &Plan, table: &TablePlan, locales: AsciiLocales) -> Ve
             && reader.folds_case(row) == writer.folds_case(target)
             && (is_in_unique_key(rows, &row.name)
                 || foreign_keys.any(|key| key.columns.contains(&row.name)));
-        let source = table.source_column(row);
-        let Some(column) = source.filter(|column| is_compared && column.generated.is_none()) else {
+        let chosen = choose(row, target);
+        let Some(column) = chosen.filter(|column| is_compared && column.generated.is_none()) else {
             continue;
         };
         if reader.ignores_accents(row) {

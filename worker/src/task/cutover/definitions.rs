@@ -24,7 +24,7 @@ use crate::stored_tables::target_objects;
 use crate::task::cdc::find_new_tables;
 use crate::task::inspect::inventory;
 use crate::task::schema::create_foreign_keys::CONSTRAINT_COMMENT;
-use crate::task::verify::{missing_parents, schema_check};
+use crate::task::verify::{key_collation, missing_parents, schema_check};
 
 /// Runs the checks that need the replication job's plan, and lists the source's current omissions.
 pub(super) async fn check(ctx: &TaskContext, step: &CutoverTask) -> Result<TaskResult> {
@@ -43,7 +43,8 @@ pub(super) async fn check(ctx: &TaskContext, step: &CutoverTask) -> Result<TaskR
             .await
             .map(|(_, found)| omitted = found)
     };
-    if let Err(error) = listed {
+    let searched = Box::pin(key_collation::review(ctx)).await;
+    if let Err(error) = listed.and(searched.map(|found| omitted.extend(found))) {
         checks.push(check_not_run(
             inventory::LATE_CHECK,
             CheckScope::Both,

@@ -96,7 +96,9 @@ pub(crate) async fn with_schema_check(
         return Box::pin(schema_check::run(ctx, None)).await;
     }
     let result = if ctx.job.spec.purpose.is_migration() {
-        Box::pin(schema_check::run(ctx, mark)).await?
+        let checked = Box::pin(schema_check::run(ctx, mark)).await?;
+        let keys = Box::pin(super::key_collation::review(ctx)).await?;
+        ctx.plan()?.attach_items(checked, Vec::from_iter(keys))
     } else {
         TaskResult::Done
     };

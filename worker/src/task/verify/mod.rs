@@ -8,6 +8,7 @@ pub(super) mod compare_views;
 mod generated_values;
 mod hash_spool;
 mod in_flight_changes;
+pub(super) mod key_collation;
 pub(super) mod lost_commits;
 mod mismatch_list;
 pub(super) mod missing_parents;
