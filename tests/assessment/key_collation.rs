@@ -114,3 +114,14 @@ async fn an_accent_in_a_deferred_table_needs_acceptance_at_the_cutover() {
     );
     live.stop("INT").await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_with_an_emoji_needs_acceptance() {
+    let source = format!("{LOGINS}; INSERT INTO t VALUES (1, '🍕')");
+    let job = Migration::new((Mariadb, &source), (Sqlite, "")).await;
+    let refused = job.env.clone(&job.source, &job.target, &[]).run().await;
+    assert!(
+        refused.code != 0 && refused.stderr.contains(ITEM),
+        "{refused}"
+    );
+}

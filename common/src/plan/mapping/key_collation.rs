@@ -66,6 +66,10 @@ fn key_tests<'a>(
         };
         if reader.ignores_accents(row) {
             tests.push((column.clone(), |cell| !has_letter(cell, is_accented)));
+            // The older collations equate all characters outside the Basic Multilingual Plane.
+            tests.push((column.clone(), |cell| {
+                !has_letter(cell, |it| it > '\u{ffff}')
+            }));
         }
         if reader.pads(row) {
             tests.push((column.clone(), |cell| !cell.ends_with(b" ")));
@@ -84,8 +88,8 @@ fn key_tests<'a>(
 /// Describes the `columns` that hold a value which fails its test.
 pub fn describe(columns: &str) -> String {
     format!(
-        "these keys hold accents, trailing spaces or non-ASCII letters that only the source treats \
-         as variants: {columns}"
+        "these keys hold accents, emoji, trailing spaces or non-ASCII letters that only the source \
+         treats as variants: {columns}"
     )
 }
 
