@@ -474,11 +474,15 @@ async fn unblock_writes(
     Ok(function)
 }
 
+/// DROP TRIGGER holds a weak lock while it waits for the exclusive one, so PostgreSQL would at once abort
+/// an application's transaction that also upgrades its lock. LOCK TABLE waits without holding a lock.
 async fn drop_block_triggers(session: &mut PgSession, work: &WriteBlockRequest) -> Result<()> {
     let drops = format!(
-        "SELECT string_agg(format('DROP TRIGGER IF EXISTS %I ON %s', g.tgname, g.tgrelid::regclass), '; ') \
-         FROM pg_catalog.pg_trigger g WHERE strpos(g.tgname, {}) = 1 AND NOT g.tgisinternal AND \
-         g.tgparentid = 0 GROUP BY g.tgrelid",
+        "SELECT concat(CASE WHEN c.relkind <> 'f' AND has_table_privilege(c.oid, 'UPDATE, DELETE, TRUNCATE') \
+         THEN format('LOCK TABLE ONLY %s; ', c.oid::regclass) END, \
+         string_agg(format('DROP TRIGGER IF EXISTS %I ON %s', g.tgname, c.oid::regclass), '; ')) \
+         FROM pg_catalog.pg_trigger g JOIN pg_catalog.pg_class c ON c.oid = g.tgrelid \
+         WHERE strpos(g.tgname, {}) = 1 AND NOT g.tgisinternal AND g.tgparentid = 0 GROUP BY c.oid, c.relkind",
         quote_literal(&block_trigger_name(work))
     );
     let drops = session.rows(&drops).await?.into_iter().flatten().flatten();

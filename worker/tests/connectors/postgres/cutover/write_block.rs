@@ -277,6 +277,28 @@ async fn cutover_blockers_are_found_before_writes_are_blocked() {
     source.disarm(&work).await.expect("write block removed");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn dropping_the_triggers_does_not_deadlock_with_a_lock_upgrade() {
+    let server = server();
+    server.create("upgrade");
+    server.sql("upgrade", "CREATE TABLE t (id int PRIMARY KEY)");
+    let url = server.url("upgrade");
+    let work = write_block_work(&new_job_id(), 1, &tables(&url).await);
+    let source = connector(&url);
+    source.arm(&work, false).await.expect("installed");
+    let mut application = PgConnection::connect(&url).await.expect("connected");
+    let read = sqlx::raw_sql("BEGIN; SELECT FROM t");
+    read.execute(&mut application).await.expect("read");
+    let upgrade = sqlx::raw_sql(
+        "DO 'BEGIN WHILE NOT EXISTS (SELECT FROM pg_locks WHERE relation = ''t''::regclass AND NOT granted) \
+         LOOP PERFORM pg_sleep(0.005); END LOOP; END'; TRUNCATE t; COMMIT",
+    );
+    let upgrade = async move { upgrade.execute(&mut application).await };
+    let (dropped, upgraded) = tokio::join!(source.disarm(&work), upgrade);
+    upgraded.expect("the application should not be aborted");
+    dropped.expect("write block removed");
+}
+
 /// A client connected to the inactive side keeps retrying writes, which the write block rejects.
 /// Such attempts must not prevent a failback to that side.
 #[tokio::test(flavor = "multi_thread")]
