@@ -290,7 +290,7 @@ async fn utf8_in_latin1_columns_is_reported_and_decoded() {
         .await;
     assert_eq!(quick.json()["warnings"], 1, "{quick}");
     let refused = job.env.clone(&job.source, &job.target, &[]).run().await;
-    for word in ["ST2011", "t.name", "--source-encoding"] {
+    for word in ["ST2011", "utf8-in-latin1:t.name", "--source-encoding"] {
         assert!(refused.stderr.contains(word), "{refused}");
     }
     assert!(!refused.stderr.contains("t.city"), "{refused}");
@@ -312,6 +312,42 @@ async fn utf8_in_latin1_columns_is_reported_and_decoded() {
         )
         .await;
     assert_true(&same_engine, &is_decoded).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn utf8_in_a_late_latin1_row_stops_the_copy() {
+    let source = "CREATE TABLE t (id int PRIMARY KEY, name varchar(9)) CHARSET latin1;
+        INSERT INTO t SELECT seq, IF(seq = 190000, 'RenÃ©', 'Zoë') FROM seq_1_to_200000";
+    let restart = ["--source-encoding=utf-8,latin1", "--target-mode=recreate"];
+    let accept = ["--accept=utf8-in-latin1:t.name"];
+    for (remedy, stored) in [(&restart[..], "René"), (&accept, "RenÃ©")] {
+        let job = Migration::new((Mariadb, source), (Sqlite, "")).await;
+        let stopped = job.run("clone", &[]).await;
+        assert_ne!(stopped.code, 0, "{stopped}");
+        for word in ["ST4002", "190000", &remedy[0].replacen('=', " ", 1)] {
+            assert!(stopped.stderr.contains(word), "{stopped}");
+        }
+        job.run("clone", remedy).await.expect_ok();
+        let has_late_row = format!("name = '{stored}' FROM t WHERE id = 190000");
+        let has_others = "count(*) = 199999 FROM t WHERE name = 'Zoë'";
+        assert_true(&job.target, &[&has_late_row, has_others]).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn utf8_in_a_latin1_change_stops_cdc() {
+    let source = "CREATE TABLE t (id int PRIMARY KEY, name varchar(9)) CHARSET latin1";
+    let job = Migration::new((Mariadb, source), (Postgres, "")).await;
+    let live = job.follow("", &[]).await;
+    job.source.exec(&["INSERT INTO t VALUES (1, 'Zoë')"]).await;
+    until_true(&job.target, "count(*) = 1 FROM t").await;
+    job.source.exec(&["UPDATE t SET name = 'ZoÃ«'"]).await;
+    let stopped = live.finish().await;
+    assert!(
+        stopped.code != 0 && stopped.stderr.contains("utf8-in-latin1:t.name"),
+        "{stopped}"
+    );
+    assert_true(&job.target, &["name = 'Zoë' FROM t"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

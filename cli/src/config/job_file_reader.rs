@@ -252,7 +252,7 @@ typ = "int"
 name = "a"
 "#;
 
-    const EXPECTED_RULE_PROBLEMS: &str = r#"4: accept unknown loss code "zer-date"; did you mean zero-date? valid codes: zero-date, date-range, nul-in-text, not-a-number, number-range, negative-zero, storage-class, text-length, not-a-member, invalid-text, type-cast, row-identity, invalid-value, omitted-rows, omitted-protection, omitted-integrity, changed-results, unknown-effect, generated-values, reverse-rounding
+    const EXPECTED_RULE_PROBLEMS: &str = r#"4: accept unknown loss code "zer-date"; did you mean zero-date? valid codes: zero-date, date-range, nul-in-text, not-a-number, number-range, negative-zero, storage-class, text-length, not-a-member, invalid-text, type-cast, row-identity, invalid-value, utf8-in-latin1, omitted-rows, omitted-protection, omitted-integrity, changed-results, unknown-effect, generated-values, reverse-rounding
 5: accept a column is required: use zero-date:TABLE.COLUMN (both may be patterns) or zero-date:* for all columns
 6: accept is a number, but must be a quoted string
 10: casts[2].from is not a pattern: unclosed character class; missing ']'

@@ -251,10 +251,10 @@ impl Planner<'_> {
         let is_changed = table.columns.get(at).is_some_and(|verdict| {
             verdict.is_converted()
                 || verdict.verdict == Fidelity::Lossy
+                || verdict.loses_values()
                 || verdict.losses.iter().any(|it| match it.loss {
-                    Loss::NumberRange if is_integer(source) => it.accepted,
-                    Loss::NumberRange | Loss::TextLength | Loss::RowIdentity => true,
-                    _ => it.accepted,
+                    Loss::NumberRange => !is_integer(source),
+                    loss => matches!(loss, Loss::TextLength | Loss::RowIdentity),
                 })
         });
         let is_text = matches!(source.canonical, T::Text { .. });

@@ -184,7 +184,7 @@ impl<'a> RowConverter<'a> {
 
     fn fit_despite(&self, no: usize, problem: ValueProblem) -> Fit {
         let ScanContext { spec, table, .. } = self.context;
-        let (ValueProblem::Loss(loss), Some(verdict)) = (problem, table.columns.get(no)) else {
+        let (Some(loss), Some(verdict)) = (problem.loss(), table.columns.get(no)) else {
             return if problem.is_warning() {
                 Fit::Written
             } else {

@@ -161,7 +161,7 @@ impl AssessedColumn<'_> {
         let problem = entry.problem;
         let mut finding = counted_finding((self.name, &self.source.name), entry);
         finding.description += &format!(" ({} to {})", self.verdict.from, self.verdict.to);
-        if let P::Loss(loss) = problem
+        if let Some(loss) = problem.loss()
             && self.is_accepted(loss)
             && self.can_accept(loss)
         {

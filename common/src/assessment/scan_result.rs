@@ -18,10 +18,28 @@ pub enum ValueProblem {
     StorageLimit,
     RuleFailed,
     LongKey,
+    /// The stored form of [`Loss::Utf8InLatin1`].
     Utf8InLatin1,
 }
 
+impl From<Loss> for ValueProblem {
+    fn from(loss: Loss) -> ValueProblem {
+        match loss {
+            Loss::Utf8InLatin1 => Self::Utf8InLatin1,
+            loss => Self::Loss(loss),
+        }
+    }
+}
+
 impl ValueProblem {
+    pub(crate) fn loss(self) -> Option<Loss> {
+        match self {
+            Self::Loss(loss) => Some(loss),
+            Self::Utf8InLatin1 => Some(Loss::Utf8InLatin1),
+            _ => None,
+        }
+    }
+
     /// Returns the code in reports, and a description of the affected values.
     pub(crate) fn code_and_title(self) -> (&'static str, &'static str) {
         match self {
@@ -43,16 +61,13 @@ impl ValueProblem {
                 "long-key",
                 "values that fit an index entry only if they compress well",
             ),
-            Self::Utf8InLatin1 => (
-                "utf8-in-latin1",
-                "text that looks like UTF-8 stored in a latin1 column, and would arrive garbled",
-            ),
+            Self::Utf8InLatin1 => Self::Loss(Loss::Utf8InLatin1).code_and_title(),
         }
     }
 
     /// Returns whether a job may succeed despite such a value.
     pub(crate) fn is_warning(self) -> bool {
-        matches!(self, Self::LongKey | Self::Utf8InLatin1)
+        self == Self::LongKey
     }
 }
 

@@ -11,12 +11,11 @@ use super::behavior::evidence::Evidence;
 use super::planning::TrialPlanner;
 use super::scan_result::{ColumnProblems, Example, Resolution, ValueProblem, merge_problems};
 use crate::base::error_code::Failure;
-use crate::engine::value_storage::{SpecialType, StorageLimits};
+use crate::engine::value_storage::StorageLimits;
 use crate::plan::data_loss::{Fidelity, Loss, PossibleLoss};
 use crate::plan::{Plan, TablePlan, mapping};
 use crate::row::batch::RowBatch;
 use crate::row::canonical_text::date_parts;
-use crate::row::conversion::encoding::looks_like_utf8_in_latin1;
 use crate::schema::{CanonicalType as T, Column, StoredForm};
 use crate::spec::job::JobSpec;
 use crate::transform::Transform;
@@ -51,7 +50,6 @@ struct ColumnLimits {
     is_required: bool,
     is_cast_by_server: bool,
     needs_utf8: bool,
-    is_latin1: bool,
     storage: StorageLimits,
     key_bytes_max: Option<u64>,
 }
@@ -67,12 +65,11 @@ impl ColumnLimits {
         let source = table
             .source_column(row)
             .filter(|_| verdict.is_none_or(|it| it.encoding.is_none()));
-        let [reader, writer] = [&plan.source, &plan.target].map(|it| it.engine.dialect().values());
+        let writer = plan.target.engine.dialect().values();
         let mut keys = table.target.indexes.iter().flat_map(|index| &index.columns);
         let is_indexed = table.target.primary_key.contains(&target.name)
             || keys.any(|key| key.name == target.name);
         let is_same_engine = plan.source.engine == plan.target.engine;
-        let latin1 = Some(SpecialType::Latin1Text);
         ColumnLimits {
             is_required: !target.nullable,
             is_cast_by_server: verdict.is_some_and(|it| it.verdict == Fidelity::Lossy),
@@ -80,8 +77,6 @@ impl ColumnLimits {
                 && !plan.target.has_unknown_encoding
                 && source.is_some_and(|it| mapping::has_unknown_encoding(&plan.source, it))
                 && !matches!(target.canonical, T::Bytes { .. }),
-            is_latin1: source.is_some_and(|it| reader.special_type(it) == latin1)
-                && writer.special_type(target) != latin1,
             storage: writer.storage_limits(target),
             key_bytes_max: { plan.target.engine.facts().keys.entry_bytes_max }
                 .filter(|_| is_indexed && !is_same_engine),
@@ -106,10 +101,6 @@ impl ColumnLimits {
                 self.key_bytes_max
                     .is_some_and(|max| cell.len() as u64 > max),
                 ValueProblem::LongKey,
-            ),
-            (
-                self.is_latin1 && looks_like_utf8_in_latin1(cell),
-                ValueProblem::Utf8InLatin1,
             ),
         ];
         tests
@@ -205,7 +196,7 @@ impl Pipeline {
             .losses
             .into_iter()
             .filter(|_| !limits.is_cast_by_server);
-        let mut problems = Vec::from_iter(unread.into_iter().chain(losses).map(ValueProblem::Loss));
+        let mut problems = Vec::from_iter(unread.into_iter().chain(losses).map(ValueProblem::from));
         problems.dedup();
         problems.extend(checked.is_out_of_range.then_some(ValueProblem::OutOfRange));
         match &checked.written {

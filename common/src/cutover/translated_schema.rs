@@ -138,7 +138,7 @@ fn renamed_losses(
                 known.columns.iter().find(|it| {
                     it.from == source.native_type
                         && table.source.column(&it.column).is_none()
-                        && it.losses.iter().any(|loss| loss.accepted)
+                        && it.loses_values()
                 })
             }),
     };

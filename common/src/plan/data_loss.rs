@@ -63,6 +63,7 @@ losses! {
     TypeCast = "type-cast", "a cast that may change values", "is converted by the target server";
     RowIdentity = "row-identity", "distinct rows that a unique key on the target treats as duplicates", "is not changed: such a row still stops the job";
     InvalidValue = "invalid-value", "values that a built-in conversion does not recognize", "becomes NULL";
+    Utf8InLatin1 = "utf8-in-latin1", "text that looks like UTF-8 stored in a latin1 column, and would arrive garbled", "is read as latin1, so that the UTF-8 bytes of é become Ã©";
 }
 
 impl Loss {
@@ -130,6 +131,19 @@ impl ColumnVerdict {
             encoding: None,
             conversion: None,
         }
+    }
+
+    /// Returns the accepted losses that make the target's value differ from the source's.
+    pub fn changing_losses(&self) -> impl Iterator<Item = Loss> {
+        let accepted = self.losses.iter().filter(|possible| possible.accepted);
+        accepted
+            .map(|possible| possible.loss)
+            .filter(|loss| !matches!(loss, Loss::RowIdentity | Loss::Utf8InLatin1))
+    }
+
+    /// Returns whether an accepted loss can change a value.
+    pub fn loses_values(&self) -> bool {
+        self.changing_losses().next().is_some()
     }
 
     pub fn converter(&self) -> Option<Converter> {

@@ -9,6 +9,7 @@ use crate::row::canonical_text::{
     canonical_uuid, date_parts, decimal_digit_counts, expand_exponent, int_range, is_zero_date,
     split_decimal, trim_fraction_zeros,
 };
+use crate::row::conversion::encoding::looks_like_utf8_in_latin1;
 use crate::row::conversion::temporal::next_time;
 use crate::row::conversion::{Converter, is_all_zero_date};
 use crate::schema::{CanonicalType, Column, StoredForm};
@@ -116,6 +117,7 @@ impl ValueCheck {
             | Loss::TextLength
             | Loss::NotAMember
             | Loss::InvalidValue
+            | Loss::Utf8InLatin1
             | Loss::InvalidText => (loss, accepted),
             // A lossy cast passes planning only if it was accepted.
             Loss::TypeCast if row.canonical.rounds_to(&target.canonical) => {
@@ -201,6 +203,9 @@ impl ValueCheck {
                 Cow::Borrowed(_) => ValueFit::Fits,
                 Cow::Owned(text) => ValueFit::Becomes(Some(Cow::Owned(text.into_bytes()))),
             },
+            Loss::Utf8InLatin1 if looks_like_utf8_in_latin1(cell) => {
+                ValueFit::Becomes(Some(cell.into()))
+            }
             Loss::NumberRange if self.is_inexact_decimal => {
                 check_stored_number(cell, &self.source_type, &self.target_type)
             }

@@ -78,7 +78,7 @@ impl TablePlan {
                 .position(|it| it.name == name)?;
         }
         let is_changed = self.columns.get(at).is_some_and(|verdict| {
-            verdict.unlike || is_converted(verdict) || verdict.losses.iter().any(|it| it.accepted)
+            verdict.unlike || is_converted(verdict) || verdict.loses_values()
         });
         (!is_changed).then_some(at)
     }

@@ -186,13 +186,9 @@ impl ComparisonSplitter<'_> {
     fn has_conversions(&self, pair: &ColumnPair<'_>, tolerated: &[Loss]) -> bool {
         let is_integer = pair.portable_hash() == Some(ColumnHash::Integer);
         let verdict = self.table.columns.get(pair.index);
-        let mut losses = verdict.iter().flat_map(|verdict| &verdict.losses);
-        losses.any(|possible| match possible.loss {
-            // These stop the job even if they are accepted.
-            Loss::RowIdentity => false,
-            Loss::NumberRange if is_integer => false,
-            loss => possible.accepted && !tolerated.contains(&loss),
-        })
+        let mut losses = verdict.iter().flat_map(|verdict| verdict.changing_losses());
+        // An integer that is out of range stops the job even if the loss is accepted.
+        losses.any(|loss| !(tolerated.contains(&loss) || (is_integer && loss == Loss::NumberRange)))
     }
 
     fn common_hash(&self, name: &str) -> Option<ColumnHash> {

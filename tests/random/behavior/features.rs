@@ -194,6 +194,7 @@ pub const COLUMN_TYPES: &[Feature] = &[
     column("varchar string", "", "VARCHAR(40)", NAMES).variants(OTHER_CASE),
     column("binary-collation string", "from-mysql", "VARCHAR(40) COLLATE utf8mb4_bin", NAMES).variants(OTHER_CASE),
     column("latin1 string", "from-mysql", "VARCHAR(40) CHARACTER SET latin1", NAMES).variants(OTHER_CASE).edges(&["'Zoë'"]),
+    column("utf8-in-latin1 string", "from-mysql", "VARCHAR(40) CHARACTER SET latin1", NAMES).variants(OTHER_CASE).edges(&["'ZoÃ«'"]),
     column("c-collation string", "from-postgres", "VARCHAR(40) COLLATE \"C\"", NAMES).variants(OTHER_CASE),
     column("citext string", "from-postgres", "citext", NAMES).variants(OTHER_CASE).before(&["CREATE EXTENSION IF NOT EXISTS citext"]),
     column("nocase string", "from-sqlite", "VARCHAR(40) COLLATE NOCASE", NAMES).variants(OTHER_CASE),

@@ -1,13 +1,13 @@
 //! The check `text-encoding`: a `latin1` column whose first rows look like UTF-8 would arrive garbled,
-//! so it needs a source encoding or acceptance. `sterna check --data` examines all rows.
+//! so it needs a source encoding or acceptance. The value checks of the copy and of CDC test all other rows.
 
 use common::base::error_code::Code;
-use common::engine::value_storage::SpecialType;
+use common::plan::data_loss::Loss;
 use common::plan::preflight_result::{Check, CheckScope};
 use common::plan::{Plan, TablePlan};
 use common::row::column_search::ColumnTest;
 use common::row::conversion::encoding::looks_like_utf8_in_latin1;
-use common::schema::inventory::{Consequence, Item, Reason};
+use common::schema::inventory::{Consequence, ENCODING_KIND, Item, Reason};
 use connector_base::Connector;
 use connector_base::shared::preflight::check_result_builders::format_name_list;
 
@@ -18,12 +18,11 @@ const FIX: &str = "pass --source-encoding utf-8, or utf-8,latin1 if some values 
 
 /// Returns `None` if nothing suspicious was found.
 pub(super) async fn check(source: &dyn Connector, plan: &Plan) -> Option<Check> {
-    let tests = |table: &TablePlan| converted_columns(plan, table);
-    let found = first_rows::find_columns(source, plan, &tests).await;
+    let found = first_rows::find_columns(source, plan, &converted_columns).await;
     let items = Vec::from_iter(found.into_iter().map(|(table, column)| {
         let name = format!("{table}.{column}");
         Item::omitted(
-            "encoding of",
+            ENCODING_KIND,
             &name,
             Reason::NotRequested,
             Consequence::Results,
@@ -51,17 +50,13 @@ pub(super) async fn check(source: &dyn Connector, plan: &Plan) -> Option<Check> 
 }
 
 /// Returns the source columns that the job converts from `latin1`.
-fn converted_columns(plan: &Plan, table: &TablePlan) -> Vec<ColumnTest> {
-    let [reader, writer] = [&plan.source, &plan.target].map(|end| end.engine.dialect().values());
-    let latin1 = Some(SpecialType::Latin1Text);
-    let pairs = table.rows().copied_columns().zip(table.written());
+fn converted_columns(table: &TablePlan) -> Vec<ColumnTest> {
     let mut columns: Vec<ColumnTest> = Vec::new();
-    for ((row, target), verdict) in pairs.zip(&table.columns) {
-        if let Some(column) = table.source.column(table.source_name(&row.name))
-            && reader.special_type(column) == latin1
-            && writer.special_type(target) != latin1
+    for (row, verdict) in table.rows().copied_columns().zip(&table.columns) {
+        let mut losses = verdict.losses.iter();
+        if losses.any(|possible| possible.loss == Loss::Utf8InLatin1)
+            && let Some(column) = table.source.column(table.source_name(&row.name))
             && column.generated.is_none()
-            && verdict.encoding.is_none()
         {
             columns.push((column.clone(), |cell| !looks_like_utf8_in_latin1(cell)));
         }

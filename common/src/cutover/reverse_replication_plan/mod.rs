@@ -507,10 +507,8 @@ fn columns_with_accepted_loss(table: &TablePlan, plan: &Plan) -> Vec<(String, St
     let columns = column_pairs(table)
         .zip(table.rows().copied_columns())
         .zip(&table.columns);
-    let changed = columns.filter(|((_, row), verdict)| {
-        let mut losses = verdict.losses.iter();
-        losses.any(|possible| possible.accepted) && !key.contains(&row.name)
-    });
+    let changed =
+        columns.filter(|((_, row), verdict)| verdict.loses_values() && !key.contains(&row.name));
     changed
         .map(|(((_, target), _), _)| (name.clone(), target.name.clone()))
         .collect()

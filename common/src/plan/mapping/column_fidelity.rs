@@ -184,10 +184,19 @@ impl TablePair<'_> {
             from != to && !is_binary && conversions::has_unknown_encoding(self.source, source);
         let decodes_json = from != to
             && to.dialect().values().special_type(target) == Some(SpecialType::DecodedJson);
+        let is_latin1 = |engine: Engine, column| {
+            engine.dialect().values().special_type(column) == Some(SpecialType::Latin1Text)
+        };
+        // In reverse replication, Sterna itself has encoded the copied text.
+        let may_be_utf8 = is_latin1(from, source)
+            && !is_latin1(to, target)
+            && !is_decoded
+            && self.spec.reverse.is_none();
         let invalid = (is_decoded || is_unchecked).then_some(Loss::InvalidText);
         invalid
             .into_iter()
             .chain(decodes_json.then_some(Loss::NulInText))
+            .chain(may_be_utf8.then_some(Loss::Utf8InLatin1))
     }
 
     /// Explains why a column rule's `encoding` or `stored_as` would have no effect.

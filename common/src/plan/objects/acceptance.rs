@@ -6,10 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::base::error_code::{Code, Failure};
 use crate::base::glob_pattern::{Pattern, escape};
 use crate::base::shell_quoting::shell_word;
+use crate::plan::data_loss::Loss;
 use crate::plan::loss_acceptance::{Accepted, LossAcceptance};
 use crate::plan::preflight_result::{Check, CheckScope};
 use crate::schema::inventory::{
-    Consequence, Disposition, HIDDEN_KIND, Inventory, Item, REVIEW_ADVICE, Reason,
+    Consequence, Disposition, ENCODING_KIND, HIDDEN_KIND, Inventory, Item, REVIEW_ADVICE, Reason,
 };
 use crate::spec::job::JobSpec;
 
@@ -21,12 +22,21 @@ impl LossAcceptance {
     /// Returns whether the omission of `item` is accepted, by its name or that of its table.
     pub fn covers_item(&self, item: &Item) -> bool {
         let mut names = item.parent.iter().chain([&item.name]);
-        item.consequence().and_then(Accepted::for_omission) == Some(self.loss)
+        item.accepted_as() == Some(self.loss)
             && names.any(|name| Pattern::stored(&self.column).is_match(name))
     }
 }
 
 impl Item {
+    /// Returns the code that accepts the item. A garbled column has that of its values' loss.
+    fn accepted_as(&self) -> Option<Accepted> {
+        let code = Accepted::for_omission(self.consequence()?)?;
+        Some(match self.kind.as_str() {
+            ENCODING_KIND => Accepted::Conversion(Loss::Utf8InLatin1),
+            _ => code,
+        })
+    }
+
     /// Returns whether the job `spec` is refused because of this item.
     fn needs_acceptance(&self, spec: &JobSpec) -> bool {
         let Disposition::Omitted {
@@ -51,7 +61,7 @@ impl Item {
     /// Returns the acceptance that names this item.
     pub fn acceptance(&self) -> Option<LossAcceptance> {
         Some(LossAcceptance {
-            loss: Accepted::for_omission(self.consequence()?)?,
+            loss: self.accepted_as()?,
             column: match self.name.as_str() {
                 "" => "*".to_owned(),
                 name => escape(name),

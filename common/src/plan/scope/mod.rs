@@ -264,7 +264,6 @@ fn may_change_result(test: &ColumnTest, verdict: &ColumnVerdict, target: &Column
         matches!(test.test, ValueTest::TextOrder(..)) || test.hashed == Some(HashedType::Text);
     let is_text = reads_any_text || matches!(test.test, ValueTest::Strings(_));
     let changes_value = |loss: Loss| match loss {
-        Loss::RowIdentity => false,
         // An integer either fits another integer type or stops the job.
         Loss::NumberRange => false,
         Loss::TypeCast => is_text,
@@ -288,8 +287,5 @@ fn may_change_result(test: &ColumnTest, verdict: &ColumnVerdict, target: &Column
     is_normalized
         || verdict.unlike
         || (verdict.is_converted() && test.test != ValueTest::Never)
-        || verdict
-            .losses
-            .iter()
-            .any(|it| it.accepted && changes_value(it.loss))
+        || verdict.changing_losses().any(changes_value)
 }

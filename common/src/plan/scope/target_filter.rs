@@ -1,7 +1,6 @@
 //! Evaluates a row filter without an SQL form on target rows, to tell the job's rows from others.
 
 use crate::plan::TablePlan;
-use crate::plan::data_loss::Loss;
 use crate::row::batch::RowBatch;
 use crate::schema::CanonicalType;
 use crate::transform::expression::Expression;
@@ -46,10 +45,7 @@ impl TargetFilter {
                 verdict.unlike
                     || verdict.is_converted()
                     || (source.canonical == CanonicalType::Json && verdict.from != verdict.to)
-                    || verdict
-                        .losses
-                        .iter()
-                        .any(|it| it.accepted && it.loss != Loss::RowIdentity)
+                    || verdict.loses_values()
             });
             !is_changed && rule.is_none_or(|rule| !rule.changes_values() && rule.cast.is_none())
         })

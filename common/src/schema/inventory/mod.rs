@@ -17,6 +17,8 @@ use crate::sql::lexer::Syntax;
 
 /// The kind of an item that stands for the objects that an account cannot list.
 pub const HIDDEN_KIND: &str = "hidden objects";
+/// The kind of a `latin1` column that appears to hold UTF-8.
+pub const ENCODING_KIND: &str = "encoding of";
 /// The last remedy of a refused omission. It replaces the advice to assess the values.
 pub(crate) const REVIEW_ADVICE: &str = "`sterna plan` lists all omissions with their reasons";
 

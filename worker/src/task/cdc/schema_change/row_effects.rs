@@ -122,7 +122,7 @@ impl ChangedTable<'_> {
             .before
             .columns
             .iter()
-            .any(|it| it.column == name && it.losses.iter().any(|loss| loss.accepted));
+            .any(|it| it.column == name && it.loses_values());
         old && new && !has_lost_values && !self.change.source.changes_layout()
     }
 
