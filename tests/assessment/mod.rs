@@ -8,4 +8,5 @@ pub(crate) mod fixture;
 mod generated_columns;
 mod job_files;
 mod key_collation;
+mod latin1;
 mod time_zones;

@@ -202,9 +202,10 @@ impl AssessedColumn<'_> {
                 Resolution::Accept(loss),
                 format!("such a value {}", loss.accepted()),
             ),
-            P::Utf8InLatin1 => finding.with_choice(
+            P::Utf8InLatin1 if matches!(self.source.canonical, T::Text { .. }) => finding.with_choice(
                 Resolution::Encoding("utf-8,latin1".to_owned()),
-                "these values are decoded as UTF-8, and the others as latin1",
+                "these values are decoded as UTF-8, and the others as latin1; if the examples are \
+                 right as shown, accept utf8-in-latin1 instead",
             ),
             _ if finding.resolution.is_some() => finding,
             P::RuleFailed => finding.with_choice(None, "correct the expression"),

@@ -16,6 +16,8 @@ pub enum SpecialType {
     DecodedJson,
     /// Text that the server decodes as Windows-1252, whatever its bytes are.
     Latin1Text,
+    /// An enum or set whose labels are such text.
+    Latin1Labels,
 }
 
 /// Limits that only the server enforces.

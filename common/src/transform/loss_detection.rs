@@ -30,6 +30,9 @@ impl Transform {
             losses: Vec::new(),
             is_out_of_range: false,
         };
+        if output.latin1.iter().any(|check| check.find(row).is_some()) {
+            found.losses.push(Loss::Utf8InLatin1);
+        }
         for check in &output.value_checks {
             let Some(cell) = &found.written else { break };
             match check.look(cell) {

@@ -5,6 +5,7 @@
 //! column.
 
 pub mod expression;
+mod latin1_check;
 pub(crate) mod loss_detection;
 mod original_values;
 pub mod table_schema;
@@ -22,6 +23,7 @@ use cel::Value;
 
 pub use self::expression::Expression;
 use self::expression::computed_column;
+use self::latin1_check::Latin1Check;
 pub use self::original_values::OriginalValues;
 use self::target_value_checks::{ValueCheck, ValueFit};
 use self::trim_nullif_and_mask::ValueRule;
@@ -32,7 +34,7 @@ use crate::cdc::net_changes::OwnedRow;
 use crate::plan::TablePlan;
 
 use crate::row::batch::RowBatch;
-use crate::row::conversion::encoding::TextDecoder;
+use crate::row::conversion::encoding::{TextDecoder, looks_like_utf8_in_latin1};
 use crate::schema::{CanonicalType, CellForm, Column};
 
 /// The compiled rules and value checks for the rows of one table.
@@ -58,6 +60,7 @@ struct OutputColumn {
     /// The name of the source or computed column, as used in `--accept`.
     name: String,
     from: OutputOrigin,
+    latin1: Option<Latin1Check>,
     decoder: Option<TextDecoder>,
     uuid: Option<uuid_format::UuidFormat>,
     /// The conversion, if any, and the checks of its input and output, in order.
@@ -99,7 +102,7 @@ impl Transform {
         let has_checks = transform
             .outputs
             .iter()
-            .any(|it| !it.value_checks.is_empty());
+            .any(|output| output.latin1.is_some() || !output.value_checks.is_empty());
         Ok((has_checks || !transform.checks_only).then_some(transform))
     }
 
@@ -258,17 +261,13 @@ impl Transform {
     }
 
     fn all_fit(&self, batch: &RowBatch) -> bool {
-        let guards = self
-            .outputs
-            .iter()
-            .map(|output| &output.value_checks)
-            .cycle();
-        batch.cells().zip(guards).all(|(cell, guards)| match cell {
-            Some(cell) => guards
-                .iter()
-                .all(|guard| guard.look(cell) == ValueFit::Fits),
-            None => true,
-        })
+        let fits = |cell: &[u8], output: &OutputColumn| {
+            let mut guards = output.value_checks.iter();
+            guards.all(|guard| guard.look(cell) == ValueFit::Fits)
+                && !(output.latin1.is_some() && looks_like_utf8_in_latin1(cell))
+        };
+        let mut cells = batch.cells().zip(self.outputs.iter().cycle());
+        cells.all(|(cell, output)| cell.is_none_or(|cell| fits(cell, output)))
     }
 
     pub(crate) fn passes_filter(&self, row: &[Option<&[u8]>]) -> Result<bool, Failure> {
@@ -340,6 +339,7 @@ impl Transform {
         row: &[Option<&[u8]>],
         out: &mut RowBatch,
     ) -> Result<(), Failure> {
+        self.check_latin1(output, row)?;
         let Some(cell) = self.unchecked_value(output, row)? else {
             if output.required && !matches!(output.from, OutputOrigin::Source(_, None)) {
                 return Err(self.not_null_error(output, row, "the rule produces NULL"));
@@ -421,21 +421,19 @@ fn compile_column(
     let decoder = verdict
         .and_then(|it| it.encoding.as_deref())
         .map(TextDecoder::new);
+    let latin1 = |from: &OutputOrigin| Latin1Check::new(verdict?, row, from);
     let required = !target.nullable;
     let in_key = table.target.primary_key.contains(&target.name);
     if let Some(computed) = rule.and_then(|rule| rule.computed(&row.name)) {
         let expression = Expression::compile(&computed.expression, &table.source)
             .map_err(|what| invalid(&row.name, what))?;
-        let masked = |index| {
-            let column = table.source.copied_columns().nth(index);
-            let mask_of = |column: &Column| rule?.of(&column.name)?.mask.as_ref();
-            column.and_then(mask_of).is_some()
-        };
-        let hidden = expression.uses().any(masked);
+        let hidden = expression.uses().any(|index| is_masked(table, index));
+        let from = OutputOrigin::Computed(expression, row.canonical.clone());
         return Ok(OutputColumn {
             hidden,
             name: row.name.clone(),
-            from: OutputOrigin::Computed(expression, row.canonical.clone()),
+            latin1: latin1(&from),
+            from,
             decoder: None,
             uuid: uuid_format::UuidFormat::new(row, target),
             value_checks: checks,
@@ -456,16 +454,26 @@ fn compile_column(
         }
         None => None,
     };
+    let hidden = change.as_ref().is_some_and(ValueRule::hides);
+    let from = OutputOrigin::Source(index, change);
     Ok(OutputColumn {
         name: name.clone(),
-        hidden: change.as_ref().is_some_and(ValueRule::hides),
-        from: OutputOrigin::Source(index, change),
+        hidden,
+        latin1: latin1(&from),
+        from,
         decoder: decoder.transpose().map_err(|what| invalid(name, what))?,
         uuid: uuid_format::UuidFormat::new(row, target),
         value_checks: checks,
         required,
         in_key,
     })
+}
+
+/// Returns whether a rule masks the source column at `index`.
+fn is_masked(table: &TablePlan, index: usize) -> bool {
+    let column = table.source.copied_columns().nth(index);
+    let rule = column.and_then(|column| table.rule.as_ref()?.of(&column.name));
+    rule.is_some_and(|rule| rule.mask.is_some())
 }
 
 /// Returns the key columns that may appear in messages: those that are neither masked nor

@@ -9,7 +9,6 @@ use crate::row::canonical_text::{
     canonical_uuid, date_parts, decimal_digit_counts, expand_exponent, int_range, is_zero_date,
     split_decimal, trim_fraction_zeros,
 };
-use crate::row::conversion::encoding::looks_like_utf8_in_latin1;
 use crate::row::conversion::temporal::next_time;
 use crate::row::conversion::{Converter, is_all_zero_date};
 use crate::schema::{CanonicalType, Column, StoredForm};
@@ -117,15 +116,16 @@ impl ValueCheck {
             | Loss::TextLength
             | Loss::NotAMember
             | Loss::InvalidValue
-            | Loss::Utf8InLatin1
             | Loss::InvalidText => (loss, accepted),
             // A lossy cast passes planning only if it was accepted.
             Loss::TypeCast if row.canonical.rounds_to(&target.canonical) => {
                 (Loss::NumberRange, true)
             }
-            // These are handled by the source reader, the target server and its unique keys,
-            // respectively.
-            Loss::StorageClass | Loss::TypeCast | Loss::RowIdentity => return None,
+            // These are handled by the source reader, the target server, its unique keys and
+            // `Latin1Check`, respectively.
+            Loss::StorageClass | Loss::TypeCast | Loss::RowIdentity | Loss::Utf8InLatin1 => {
+                return None;
+            }
         };
         Some(ValueCheck {
             loss,
@@ -203,9 +203,6 @@ impl ValueCheck {
                 Cow::Borrowed(_) => ValueFit::Fits,
                 Cow::Owned(text) => ValueFit::Becomes(Some(Cow::Owned(text.into_bytes()))),
             },
-            Loss::Utf8InLatin1 if looks_like_utf8_in_latin1(cell) => {
-                ValueFit::Becomes(Some(cell.into()))
-            }
             Loss::NumberRange if self.is_inexact_decimal => {
                 check_stored_number(cell, &self.source_type, &self.target_type)
             }

@@ -5,7 +5,6 @@ use super::{OutputColumn, Transform};
 use crate::base::error_code::{Code, Failure};
 use crate::base::glob_pattern;
 use crate::base::remedy::{Action, Remedy, StepKind};
-use crate::plan::data_loss::Loss;
 use crate::plan::naming;
 
 /// Maximum number of characters of a value shown in a message.
@@ -39,14 +38,9 @@ impl Transform {
             self.describe_row(row),
             guard.describe().0
         );
-        let mut failure = Failure::new(Code::NotRepresentable, what);
+        let failure = Failure::new(Code::NotRepresentable, what);
         if !helps || guard.accepted {
             return failure;
-        }
-        if guard.loss == Loss::Utf8InLatin1 {
-            let options = "--source-encoding utf-8,latin1 --target-mode recreate";
-            let effect = "the job restarts, and decodes such values as UTF-8";
-            failure = failure.remedy(Remedy::new(StepKind::RecreateTables, options).effect(effect));
         }
         let loss = naming::shell_word(&glob_pattern::escape(&format!(
             "{}:{table}.{name}",
@@ -113,7 +107,7 @@ impl Transform {
         Failure::new(Code::NotRepresentable, what)
     }
 
-    fn describe_value(&self, output: &OutputColumn, cell: &[u8]) -> String {
+    pub(super) fn describe_value(&self, output: &OutputColumn, cell: &[u8]) -> String {
         if output.hidden {
             "a masked value".to_owned()
         } else {

@@ -282,11 +282,17 @@ fn extra_child_tables(
 }
 
 /// Returns the migration job whose result is being verified. It accepts every loss, because the row
-/// comparison reveals any that occurred.
+/// comparison reveals any that occurred. It cannot reveal garbled text, so a repair writes none unasked.
 pub(super) fn equivalent_migration(spec: &JobSpec) -> JobSpec {
+    let mut accept = spec.accepting_all().accept;
+    if matches!(spec.purpose, JobPurpose::Repair(_)) {
+        let garbles = |acceptance: &LossAcceptance| acceptance.loss == Loss::Utf8InLatin1;
+        accept.retain(|acceptance| !garbles(acceptance));
+        accept.extend(spec.accept.iter().cloned().filter(garbles));
+    }
     JobSpec {
         purpose: JobPurpose::Migrate,
-        accept: spec.accepting_all().accept,
+        accept,
         follow: FollowMode::Off,
         verify: VerifyMode::None,
         from: None,

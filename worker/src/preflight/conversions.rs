@@ -52,8 +52,7 @@ pub(crate) async fn review(
     spec: &JobSpec,
     plan: &Plan,
 ) -> Result<Vec<Item>> {
-    let garbled = text_encoding::check(source, plan).await;
-    let mut items = garbled.map(|check| check.items).unwrap_or_default();
+    let mut items = Vec::new();
     if ServerZones::are_needed(spec, plan) {
         let zones = assessment_input::read_zones(source, target, spec).await?;
         items.extend(zones.changed_definitions(spec, plan));

@@ -1,5 +1,7 @@
-//! The check `text-encoding`: a `latin1` column whose first rows look like UTF-8 would arrive garbled,
+//! The check `text-encoding`: a `latin1` column whose default or first rows look like UTF-8 would arrive garbled,
 //! so it needs a source encoding or acceptance. The value checks of the copy and of CDC test all other rows.
+
+use std::collections::BTreeSet;
 
 use common::base::error_code::Code;
 use common::plan::data_loss::Loss;
@@ -7,6 +9,7 @@ use common::plan::preflight_result::{Check, CheckScope};
 use common::plan::{Plan, TablePlan};
 use common::row::column_search::ColumnTest;
 use common::row::conversion::encoding::looks_like_utf8_in_latin1;
+use common::schema::ColumnDefault;
 use common::schema::inventory::{Consequence, ENCODING_KIND, Item, Reason};
 use connector_base::Connector;
 use connector_base::shared::preflight::check_result_builders::format_name_list;
@@ -14,11 +17,21 @@ use connector_base::shared::preflight::check_result_builders::format_name_list;
 use super::first_rows;
 
 pub const TEXT_ENCODING_CHECK: &str = "text-encoding";
-const FIX: &str = "pass --source-encoding utf-8, or utf-8,latin1 if some values really are latin1";
+const FIX: &str = "`sterna check --data` shows the values; if they are garbled, pass --source-encoding \
+    utf-8,latin1, or correct the labels of an ENUM or SET on the source";
 
 /// Returns `None` if nothing suspicious was found.
 pub(super) async fn check(source: &dyn Connector, plan: &Plan) -> Option<Check> {
     let found = first_rows::find_columns(source, plan, &converted_columns).await;
+    let mut found = BTreeSet::from_iter(found);
+    for table in &plan.tables {
+        for (column, passes) in converted_columns(table) {
+            if matches!(&column.default, Some(ColumnDefault::Literal(text)) if !passes(text.as_bytes()))
+            {
+                found.insert((table.source.full_name(), column.name));
+            }
+        }
+    }
     let items = Vec::from_iter(found.into_iter().map(|(table, column)| {
         let name = format!("{table}.{column}");
         Item::omitted(
@@ -28,7 +41,9 @@ pub(super) async fn check(source: &dyn Connector, plan: &Plan) -> Option<Check> 
             Consequence::Results,
         )
         .with_parent(table)
-        .with_note(format!("UTF-8 in a latin1 column arrives garbled: {FIX}"))
+        .with_note(format!(
+            "the latin1 column appears to hold UTF-8, so that é would arrive as Ã©: {FIX}"
+        ))
     }));
     if items.is_empty() {
         return None;

@@ -18,8 +18,10 @@ impl ValueStorage for MysqlDialect {
                 _,
             ) => Some(SpecialType::WkbGeometry),
             (_, CanonicalType::Time { .. }) => Some(SpecialType::Duration),
-            (_, CanonicalType::Text { .. }) if column.charset.as_deref() == Some("latin1") => {
-                Some(SpecialType::Latin1Text)
+            _ if column.charset.as_deref() != Some("latin1") => None,
+            (_, CanonicalType::Text { .. }) => Some(SpecialType::Latin1Text),
+            (_, CanonicalType::Enum { .. } | CanonicalType::Set { .. }) => {
+                Some(SpecialType::Latin1Labels)
             }
             _ => None,
         }

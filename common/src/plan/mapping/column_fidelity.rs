@@ -19,11 +19,16 @@ use crate::spec::job::JobSpec;
 use crate::spec::transform_rules::ColumnRule;
 use crate::transform::uuid_format::UuidFormat;
 
+const MISREAD_FILTER: &str = "the filter reads this column before it is decoded; write characters \
+    outside ASCII as escapes of their bytes, such as \\u00c3\\u00a9 for é";
+
 /// A source table with its target definition.
 pub(super) struct TablePair<'a> {
     pub context: MappingContext<'a>,
     pub spec: &'a JobSpec,
     pub source: &'a EndpointFacts,
+    /// The source table before the job's rules.
+    pub unshaped: Option<&'a TableSchema>,
     pub from: &'a TableSchema,
     pub to: &'a TableSchema,
     pub origin: TableOrigin<'a>,
@@ -64,6 +69,11 @@ impl TablePair<'_> {
                     "{} ({}) cannot be converted to {}",
                     names[0], source.native_type, target.native_type
                 ));
+            }
+            if encoding.iter().any(|stated| stated.is_read_as_latin1)
+                && self.filter_misreads(source)
+            {
+                mapping.spec.push(format!("{}: {MISREAD_FILTER}", names[0]));
             }
             if let Some(rule) = origin.column_rule(&source.name) {
                 let problem = self.unusable_option(rule, &assessed, encoding.is_some());
@@ -184,14 +194,7 @@ impl TablePair<'_> {
             from != to && !is_binary && conversions::has_unknown_encoding(self.source, source);
         let decodes_json = from != to
             && to.dialect().values().special_type(target) == Some(SpecialType::DecodedJson);
-        let is_latin1 = |engine: Engine, column| {
-            engine.dialect().values().special_type(column) == Some(SpecialType::Latin1Text)
-        };
-        // In reverse replication, Sterna itself has encoded the copied text.
-        let may_be_utf8 = is_latin1(from, source)
-            && !is_latin1(to, target)
-            && !is_decoded
-            && self.spec.reverse.is_none();
+        let may_be_utf8 = !is_decoded && self.may_garble(source, target);
         let invalid = (is_decoded || is_unchecked).then_some(Loss::InvalidText);
         invalid
             .into_iter()

@@ -13,6 +13,7 @@ mod comments;
 mod conversions;
 mod existing_tables;
 pub mod key_collation;
+mod latin1_columns;
 mod name_validation;
 pub(super) mod patched_definition;
 #[cfg(test)]
@@ -21,7 +22,7 @@ mod type_compatibility;
 pub mod types_doc_page;
 mod weakened_columns;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) use self::casts::find_source_cast;
 pub use self::casts::{TableOrigin, find_cast, find_origin, find_time_zone};
@@ -69,22 +70,15 @@ pub fn map_tables(
     target: &EndpointFacts,
     spec: &JobSpec,
 ) -> Result<MappedTables, Failure> {
-    map_tables_onto_existing(sources, (source, target), &ExistingObjects::default(), spec)
+    let existing = ExistingObjects::default();
+    map_planned_tables((sources, &[]), (source, target), &existing, spec, false)
 }
 
-/// Like [`map_tables`], but adopts the definitions of tables that already exist on the target.
-fn map_tables_onto_existing(
-    sources: &[&TableSchema],
-    sides: (&EndpointFacts, &EndpointFacts),
-    existing: &ExistingObjects,
-    spec: &JobSpec,
-) -> Result<MappedTables, Failure> {
-    map_planned_tables(sources, sides, existing, spec, false)
-}
-
+/// Like [`map_tables`], but adopts the definitions of tables that already exist on the target. `unshaped`
+/// has the source tables before the rules.
 /// With `is_replan`, the columns of the job's accepted losses may have been dropped or renamed.
 pub(super) fn map_planned_tables(
-    sources: &[&TableSchema],
+    (sources, unshaped): (&[&TableSchema], &[&TableSchema]),
     (source, target): (&EndpointFacts, &EndpointFacts),
     existing: &ExistingObjects,
     spec: &JobSpec,
@@ -114,6 +108,7 @@ pub(super) fn map_planned_tables(
     let mut matcher = accepted_losses::AcceptanceMatcher::new(spec);
     let has_implied_losses =
         spec.accept.iter().any(LossAcceptance::is_implied) || spec.rounds_in_reverse();
+    let unshaped = BTreeMap::from_iter(unshaped.iter().map(|table| (table.full_name(), *table)));
     for (from, to) in sources.iter().zip(&mut tables) {
         let origin = find_origin(spec, from);
         let onto = needs_existing_definition(&origin, to, existing, (source, target))
@@ -126,6 +121,7 @@ pub(super) fn map_planned_tables(
             context,
             spec,
             source,
+            unshaped: unshaped.get(&origin.full_name).copied(),
             from,
             to,
             origin,

@@ -65,6 +65,9 @@ impl TextDecoder {
         } else {
             cell.into()
         };
+        if self.is_read_as_latin1 && self.encodings.contains(&UTF_8) && is_truncated_utf8(&stored) {
+            return stored;
+        }
         let decoded = self.encodings.iter().find_map(|encoding| {
             encoding
                 .decode_without_bom_handling_and_without_replacement(&stored)
@@ -85,5 +88,15 @@ fn latin1_bytes(cell: &[u8]) -> Cow<'_, [u8]> {
 /// Returns whether a value of a `latin1` column is stored as multibyte UTF-8, which real Western
 /// text almost never is.
 pub fn looks_like_utf8_in_latin1(cell: &[u8]) -> bool {
-    !cell.is_ascii() && std::str::from_utf8(&latin1_bytes(cell)).is_ok()
+    !cell.is_ascii() && {
+        let stored = latin1_bytes(cell);
+        std::str::from_utf8(&stored).is_ok() || is_truncated_utf8(&stored)
+    }
+}
+
+/// Returns whether multibyte UTF-8 ends within a character, as a `latin1` column truncates it.
+fn is_truncated_utf8(stored: &[u8]) -> bool {
+    std::str::from_utf8(stored).is_err_and(|error| {
+        error.error_len().is_none() && !stored[..error.valid_up_to()].is_ascii()
+    })
 }

@@ -92,6 +92,9 @@ fn first_valid_encoding_decodes_a_value() {
         assert_eq!(decoder.decode(read.as_bytes()), real.as_bytes());
         assert_eq!(looks_like_utf8_in_latin1(read.as_bytes()), read != real);
     }
+    let truncated = "RenÃ©e ZoÃ".as_bytes();
+    assert!(looks_like_utf8_in_latin1(truncated));
+    assert_eq!(decoder.decode(truncated), &b"Ren\xc3\xa9e Zo\xc3"[..]);
     assert!(parse_encodings("shift_jis").is_err() && parse_encodings("").is_err());
 }
 

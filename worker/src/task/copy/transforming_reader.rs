@@ -25,7 +25,9 @@ pub(crate) fn compile_transform(ctx: &TaskContext, table: &TablePlan) -> Result<
         None => BTreeMap::new(),
     };
     let freed = match ctx.plan()?.follow {
-        _ if !ctx.job.spec.makes_tables() => NotNullRemedy::Never,
+        _ if !(ctx.job.spec.makes_tables() && ctx.job.spec.purpose.is_migration()) => {
+            NotNullRemedy::Never
+        }
         FollowMode::Off => NotNullRemedy::Anew,
         _ => NotNullRemedy::Alone,
     };

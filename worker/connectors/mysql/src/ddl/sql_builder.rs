@@ -269,7 +269,15 @@ pub(crate) fn restore_engine_clauses(table: &TableSchema) -> Option<String> {
 /// Returns a column definition for `CREATE TABLE` or `ADD COLUMN`.
 pub(crate) fn column_sql(column: &Column) -> String {
     let mut sql = format!("{} {}", quote_ident(&column.name), column.native_type);
-    if let Some(charset) = &column.charset {
+    // The type of a cast may end with a character set.
+    let suffix = column
+        .native_type
+        .rsplit(')')
+        .next()
+        .unwrap_or_default()
+        .to_ascii_lowercase();
+    let has_charset = suffix.contains("character set") || suffix.contains("charset");
+    if let Some(charset) = column.charset.as_ref().filter(|_| !has_charset) {
         sql.push_str(&format!(" CHARACTER SET {charset}"));
     }
     if let Some(collation) = &column.collation {

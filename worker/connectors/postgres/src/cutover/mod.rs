@@ -475,7 +475,8 @@ async fn unblock_writes(
 }
 
 /// DROP TRIGGER holds a weak lock while it waits for the exclusive one, so PostgreSQL would at once abort
-/// an application's transaction that also upgrades its lock. LOCK TABLE waits without holding a lock.
+/// an application's transaction that also upgrades its lock. LOCK TABLE waits without holding a lock, but
+/// PostgreSQL refuses it for a foreign table, and to an owner that has revoked its own write privileges.
 async fn drop_block_triggers(session: &mut PgSession, work: &WriteBlockRequest) -> Result<()> {
     let drops = format!(
         "SELECT concat(CASE WHEN c.relkind <> 'f' AND has_table_privilege(c.oid, 'UPDATE, DELETE, TRUNCATE') \
