@@ -1,4 +1,4 @@
-//! Forbids import cycles among the modules of `common` and of each connector. Cargo already
+//! Forbids import cycles among the modules of `common`, `control`, `store`, `cli` and each connector. Cargo
 //! forbids them between the connectors and the worker.
 //!
 //! A module and its submodules may import each other. Therefore one search ignores imports from
@@ -20,12 +20,12 @@ fn modules_have_no_import_cycles() {
     let mut found = Vec::new();
     let connectors = ["base", "mysql", "postgres", "sqlite", "archive"];
     let connectors = connectors.map(|name| format!("worker/connectors/{name}/src/"));
-    for root in
-        connectors
-            .iter()
-            .map(String::as_str)
-            .chain(["common/src/", "control/src/", "store/src/"])
-    {
+    for root in connectors.iter().map(String::as_str).chain([
+        "cli/src/",
+        "common/src/",
+        "control/src/",
+        "store/src/",
+    ]) {
         let cycles = find_cycles(&import_graph(&module_sources(root)));
         found.extend(cycles.iter().map(|cycle| format!("{root}: {cycle}")));
     }

@@ -9,8 +9,8 @@ use common::spec::job::{JobSpec, VerifyMode};
 use connector_base::shared::connection::secrets::Secrets;
 use control::status::{JobStatus, TableStatus};
 
-use super::backup::find_job_backup;
-use super::backup::incremental::{self, IncrementalReport};
+use super::backup_selection::find_job_backup;
+use super::incremental_backup::{self, IncrementalReport};
 use super::verify::resync_dry_run;
 use crate::cli::{CloneArgs, GlobalArgs, OutputFormat};
 use crate::config::{job_builder, job_group};
@@ -124,7 +124,7 @@ pub async fn report_outcome(
                 None
             };
             let since = match &backup {
-                Some(backup) => incremental::incremental_report(spec, secrets, backup).await,
+                Some(backup) => incremental_backup::incremental_report(spec, secrets, backup).await,
                 None => None,
             };
             let exit = report_result(&ended, spec, (backup.as_deref(), since), global)?;

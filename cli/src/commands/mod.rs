@@ -1,10 +1,12 @@
 //! Implementations of the CLI commands, grouped by task, and the dispatcher that runs them.
 
 mod backup;
+mod backup_selection;
 mod check;
 mod clone_and_follow;
 mod cluster;
 mod help;
+mod incremental_backup;
 mod job;
 mod plan;
 mod repair;

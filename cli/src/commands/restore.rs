@@ -1,10 +1,11 @@
 //! `sterna restore`: runs a copy job whose source is a backup, optionally up to a point in time.
 
-use common::archive::ArchiveTimestamp;
 use common::base::error_code::{Code, Failure};
-use common::engine::archive::{self, RecoveryTarget};
+use common::engine::archive::RecoveryTarget;
 
-use super::backup::{require_archive_url, validate_backup_name};
+use super::backup_selection::{
+    backup_url, parse_time_option, require_archive_url, validate_backup_name,
+};
 use super::clone_and_follow;
 use crate::cli::{GlobalArgs, RestoreArgs};
 use crate::output::error::Result;
@@ -41,28 +42,5 @@ fn restore_point(args: &RestoreArgs) -> Result<Option<RecoveryTarget>> {
         )?))),
         (None, Some(position)) => Ok(Some(RecoveryTarget::Position(position.clone()))),
         (None, None) => Ok(None),
-    }
-}
-
-/// Parses the time given to `option`.
-pub fn parse_time_option(option: &str, text: &str) -> Result<ArchiveTimestamp> {
-    let time = archive::parse_recovery_time(text);
-    time.map_err(|why| Failure::new(Code::Usage, format!("{option}: {why}")))
-}
-
-/// Returns the URL of the backup `name` within the archive at `url`.
-pub fn backup_url(url: &str, name: &str) -> String {
-    let (location, options) = url.split_at(url.find('?').unwrap_or(url.len()));
-    format!("{}/{name}{options}", location.trim_end_matches('/'))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn backup_url_is_a_subdirectory_of_the_archive() {
-        assert_eq!(backup_url("file:///srv/a/", "x"), "file:///srv/a/x");
-        assert_eq!(backup_url("s3://b/a?region=r", "x"), "s3://b/a/x?region=r");
     }
 }

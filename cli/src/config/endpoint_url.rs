@@ -18,7 +18,7 @@ use connector_base::shared::connection::secrets::Secrets;
 use secrecy::SecretString;
 use url::Url;
 
-use super::client_config::ClientDefaults;
+use super::client_config::{ClientDefaults, percent_decode};
 use crate::cli::Cli;
 use crate::output::error::Result;
 
@@ -304,18 +304,6 @@ pub fn normalize_scheme(url: &str) -> String {
         Some(rest) => format!("postgres://{rest}"),
         None => url.to_owned(),
     }
-}
-
-/// Decodes percent-encoded text, for example `%40` to `@`.
-pub fn percent_decode(text: &str) -> std::result::Result<String, String> {
-    let wrong =
-        "has a password with a % that is not followed by two hexadecimal digits: write % as %25";
-    let bytes: Vec<u8> = percent_encoding::percent_decode_str(text).collect();
-    // The decoder passes invalid escapes through. Each valid one shortens the text by two bytes.
-    if bytes.len() + 2 * text.matches('%').count() != text.len() {
-        return Err(wrong.to_owned());
-    }
-    String::from_utf8(bytes).map_err(|_| "has a password that is not valid UTF-8".to_owned())
 }
 
 /// Returns `text` with the password removed from every URL in it.

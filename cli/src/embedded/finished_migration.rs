@@ -10,7 +10,7 @@ use control::status::JobStatus;
 use worker::preflight;
 
 use super::RunOptions;
-use super::resume::effective_spec;
+use super::resumed_options::effective_spec;
 use super::state_dir::SubmittedJob;
 
 pub(super) const UNCHANGED: &str = "unchanged: this migration has already completed, and its target \

@@ -82,7 +82,7 @@ impl GroupStart<'_> {
         let template = if self.options.resync {
             resume::resynced_spec(&submitted.spec, spec)
         } else {
-            resume::effective_spec(&submitted.spec, spec)
+            super::resumed_options::effective_spec(&submitted.spec, spec)
         };
         // The previous run was killed between completing the group and reporting it.
         let is_recorded = before

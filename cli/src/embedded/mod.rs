@@ -9,6 +9,7 @@ mod finished_migration;
 pub(crate) mod group;
 mod restart;
 pub(crate) mod resume;
+mod resumed_options;
 pub(crate) mod state_dir;
 
 use std::path::{Path, PathBuf};

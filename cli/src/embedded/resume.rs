@@ -11,6 +11,7 @@ use control::state::{Intent, Phase};
 use control::status::JobStatus;
 use tokio::time::{Instant, sleep};
 
+use super::resumed_options::effective_spec;
 use super::state_dir::{self, StateDir, SubmittedJob};
 use super::{RunOptions, STOP_DEADLINE, finished_migration};
 use crate::cluster_client::{ClusterClient, new_uid};
@@ -37,19 +38,6 @@ pub(super) enum StartAction {
     /// Cancel the previous job, then submit a new one.
     Replace,
     Refuse(Failure),
-}
-
-/// Returns the options with which to resume a job. If `--target-mode` is omitted, the original
-/// value is kept. A job that adopted its target continues without `--resync`.
-pub(super) fn effective_spec(known: &JobSpec, spec: &JobSpec) -> JobSpec {
-    let mut effective = spec.clone();
-    if spec.target_mode == TargetMode::default() {
-        effective.target_mode = known.target_mode;
-    }
-    if known.adopt && !spec.is_destructive() {
-        effective.adopt_target();
-    }
-    effective
 }
 
 /// Returns the options with which to resume a job that resyncs. A resync replaces the start

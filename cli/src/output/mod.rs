@@ -11,6 +11,7 @@ pub(crate) mod migration_report;
 pub(crate) mod note_merging;
 pub(crate) mod omission_file;
 pub(crate) mod progress;
+pub(crate) mod stall;
 pub(crate) mod verify_report;
 
 use std::cell::RefCell;

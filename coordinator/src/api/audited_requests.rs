@@ -7,7 +7,7 @@ use control::state::State;
 use proto::v1;
 use serde::Deserialize;
 
-use super::group_requests::unfinished_members;
+use super::job_lookup::unfinished_members;
 use super::request_validation::admit_spec;
 
 const TEXT_CHARS_MAX: usize = 256;

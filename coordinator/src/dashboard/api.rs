@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use axum::extract::rejection::{JsonRejection, QueryRejection};
 use axum::extract::{FromRequestParts, Path, Query as UrlQuery, State};
+use axum::http::StatusCode;
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{Html, IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
@@ -24,7 +24,7 @@ use tonic::Status;
 use super::actions::{JobAction, WorkerAction};
 use super::assessment::Commands;
 use super::history::Range;
-use super::pages::{self, Viewer};
+use super::pages::{self, Viewer, prefers_html};
 use super::paging::PageFilter;
 use super::queries::{EventFilter, JobSummary, Query};
 use super::resources::{ClusterResource, CutoverResource, JobFilter, JobResource, JobsResource};
@@ -87,10 +87,6 @@ impl From<JsonRejection> for ApiError {
     fn from(rejection: JsonRejection) -> ApiError {
         ApiError(Failure::new(Code::Usage, rejection.body_text()))
     }
-}
-
-pub(crate) fn prefers_html(headers: &HeaderMap) -> bool {
-    { headers.get(header::ACCEPT) }.is_some_and(|types| types.as_bytes().starts_with(b"text/html"))
 }
 
 /// The sender of a request, and the format that it prefers.

@@ -34,7 +34,7 @@ use self::queries::{JobSummary, Query, Samples};
 use self::resources::JobResource;
 use crate::AccessConfig;
 use crate::api::admin_service::AdminService;
-use crate::api::group_requests::jobs_named;
+use crate::api::job_lookup::jobs_named;
 use crate::shared_context::{CoordinatorContext, no_such_job};
 
 pub(crate) struct Dashboard {

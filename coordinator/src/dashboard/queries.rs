@@ -26,7 +26,7 @@ use super::paging::{PageFilter, page_rows};
 use super::partition_map::{PartitionMap, partition_map};
 use super::plan::{column_page, inventory_page};
 use super::table_list::{comparisons, is_replicating, known_differences, table_page};
-use crate::api::group_requests::{jobs_named, owning_group};
+use crate::api::job_lookup::{jobs_named, owning_group};
 use crate::shared_context::{CoordinatorContext, no_such_job};
 
 /// The job list has every active or failed job and this many of the newest ended ones.

@@ -13,7 +13,7 @@ use super::membership::{state_text, wait_for_leadership};
 use super::rpc_client::PeerNetwork;
 use super::timeouts::{TAKE_LEAD_ATTEMPTS, TAKE_LEAD_WAIT};
 use super::types_and_encoding::{
-    LogId, Raft, Snapshot, SnapshotMeta, TypeConfig, Vote, decode, encode,
+    LogId, Raft, Snapshot, SnapshotMeta, TypeConfig, Vote, decode, encode, stopped_status,
 };
 use super::vote_eligibility::VoteEligibility;
 
@@ -27,10 +27,6 @@ pub struct RaftService {
 fn decode_request<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Status> {
     decode(bytes)
         .map_err(|error| Status::invalid_argument(format!("cannot decode Raft request: {error}")))
-}
-
-pub(super) fn stopped_status(error: impl std::fmt::Display) -> Status {
-    Status::unavailable(format!("this coordinator has stopped: {error}"))
 }
 
 impl RaftService {

@@ -75,3 +75,7 @@ const _: fn() = || {
     fn assert_state_machine<T: RaftStateMachine<TypeConfig>>() {}
     assert_state_machine::<super::storage::state_machine::StateMachine>();
 };
+
+pub(super) fn stopped_status(error: impl std::fmt::Display) -> tonic::Status {
+    tonic::Status::unavailable(format!("this coordinator has stopped: {error}"))
+}

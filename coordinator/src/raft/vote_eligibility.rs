@@ -11,10 +11,9 @@ use tonic::Status;
 use tonic::metadata::MetadataMap;
 
 use super::rpc_client::{PeerNetwork, voters_in};
-use super::rpc_server::stopped_status;
 use super::storage::log_store::{FILE_IDENTITY_KEY, LogStore, REJOINING_KEY, VOTE_KEY};
 use super::storage::redb_file::DiskError;
-use super::types_and_encoding::Vote;
+use super::types_and_encoding::{Vote, stopped_status};
 
 /// Tracks whether this member may vote in Raft elections.
 pub(crate) struct VoteEligibility {

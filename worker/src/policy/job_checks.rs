@@ -13,10 +13,10 @@ use rustix::fs::{Access, access};
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::timeout;
 
+use super::program_lookup::find_executable;
 use super::rule::local_path;
 use super::{WorkerPolicy, all_needs, data_needs, data_secrets};
 use crate::runtime::progress_meter::lock_unpoisoned;
-use crate::task::cutover::hook_checks::find_executable;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const RECHECK_TIMEOUT: Duration = Duration::from_secs(3);

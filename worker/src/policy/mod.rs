@@ -4,6 +4,7 @@
 //! is read for every check, and regularly for the jobs that are running.
 
 mod job_checks;
+pub(crate) mod program_lookup;
 mod rule;
 
 use std::collections::BTreeSet;

@@ -15,8 +15,9 @@ use connector_archive::restore::integrity_check::{
 use connector_base::Role;
 use serde_json::{Value, json};
 
-use super::{open_archive, validate_backup_name};
+use super::open_archive;
 use crate::cli::{BackupCheckArgs, GlobalArgs, OutputFormat};
+use crate::commands::backup_selection::validate_backup_name;
 use crate::output;
 use crate::output::error::{self, Result};
 

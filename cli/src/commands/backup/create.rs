@@ -18,14 +18,15 @@ use connector_archive::incremental::parent_validation;
 use connector_base::shared::connection::secrets::Secrets;
 use tokio::time::{Instant, sleep};
 
-use super::incremental::{
+use crate::cli::{BackupCreateArgs, CloneArgs, GlobalArgs};
+use crate::commands::backup_selection::{
+    backup_url, find_job_backup, require_archive_url, validate_backup_name,
+};
+use crate::commands::clone_and_follow::{self, report_outcome, run_options};
+use crate::commands::incremental_backup::{
     ParentBackup, find_chain_ends, require_chain_files, resolve_parent, retains_log,
     unblock_source_writes,
 };
-use super::{find_job_backup, require_archive_url, validate_backup_name};
-use crate::cli::{BackupCreateArgs, CloneArgs, GlobalArgs};
-use crate::commands::clone_and_follow::{self, report_outcome, run_options};
-use crate::commands::restore::backup_url;
 use crate::config::job_builder;
 use crate::embedded::state_dir::{self, StateDir};
 use crate::embedded::{self, FinishedJob, RunOptions, RunOutcome};

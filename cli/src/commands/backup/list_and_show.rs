@@ -167,7 +167,9 @@ pub async fn show(args: BackupShowArgs, global: &GlobalArgs) -> Result<u8> {
     if let Some(to) = &manifest.to {
         lines.push(format!("position  the source as of {to}"));
     }
-    lines.extend(super::incremental::describe_table_changes(&manifest));
+    lines.extend(crate::commands::incremental_backup::describe_table_changes(
+        &manifest,
+    ));
     if manifest.parent.is_some() {
         let chain = backup_catalog::load_chain(&archive, &name).await;
         lines.push(match &chain {

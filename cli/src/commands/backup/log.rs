@@ -17,7 +17,7 @@ use serde::Serialize;
 
 use super::open_archive;
 use crate::cli::{BackupLogArgs, GlobalArgs, OutputFormat};
-use crate::commands::restore::parse_time_option;
+use crate::commands::backup_selection::parse_time_option;
 use crate::output;
 use crate::output::error::Result;
 

@@ -5,7 +5,6 @@
 
 mod check_integrity;
 mod create;
-pub(super) mod incremental;
 mod list_and_show;
 mod log;
 mod prune;
@@ -13,16 +12,13 @@ mod retention;
 
 use std::pin::Pin;
 
-use common::archive::{Manifest, is_archive, is_backup_name, is_backup_of_job};
-use common::base::error_code::{Code, Failure};
-use common::base::id::JobUid;
-use common::spec::job::Endpoint;
+use common::archive::Manifest;
 use connector_archive::StoreFolder;
 use connector_archive::backup::backup_catalog;
-use connector_base::shared::connection::secrets::Secrets;
 
+use super::backup_selection::validate_backup_name;
 use crate::cli::{BackupCommand, GlobalArgs};
-use crate::config::{endpoint_url, job_builder};
+use crate::config::job_builder;
 use crate::output::error::Result;
 use crate::signals::Signals;
 
@@ -46,17 +42,6 @@ pub async fn run(command: BackupCommand, global: &GlobalArgs, mut signals: Signa
     }
 }
 
-/// Returns a usage error if `url` is given but is not an archive URL.
-pub fn require_archive_url(url: Option<&str>) -> Result<()> {
-    let Some(url) = url.filter(|url| !is_archive(url)) else {
-        return Ok(());
-    };
-    let what = format!("{} is not an archive URL", endpoint_url::redact(url));
-    let fix = "use file:///FOLDER or s3://BUCKET/FOLDER; to copy between databases, use `sterna \
-         clone`";
-    Err(Failure::new(Code::Usage, what).fix(fix))
-}
-
 /// Opens an archive for direct access from this process.
 fn open_archive(url: &str) -> Result<StoreFolder> {
     let (endpoint, secrets) = job_builder::parse_archive(url)?;
@@ -77,27 +62,4 @@ async fn select_backup(
     let manifest = backup_catalog::require_manifest(archive, name).await;
     let manifest = manifest.map_err(|error| error.failure)?;
     Ok((archive.within(name), name.to_owned(), manifest))
-}
-
-/// Checks the syntax of a backup name without accessing the archive.
-pub fn validate_backup_name(name: &str) -> Result<()> {
-    if is_backup_name(name) {
-        return Ok(());
-    }
-    let what = format!(
-        "{name:?} is not a valid backup name; expected a name such as \
-         2026-12-18T170000Z-7f3a9c01"
-    );
-    Err(Failure::new(Code::NoSuchBackup, what))
-}
-
-/// Returns the name of the backup that job `uid` created, or `None` if it cannot be determined.
-pub async fn find_job_backup(target: &Endpoint, secrets: &Secrets, uid: &str) -> Option<String> {
-    let archive = StoreFolder::open(target, secrets).ok()?;
-    let names = archive.folders().await.ok()?;
-    let job = JobUid(uid.to_owned());
-    names
-        .into_iter()
-        .rev()
-        .find(|name| is_backup_of_job(name, &job))
 }

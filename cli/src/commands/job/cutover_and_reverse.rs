@@ -385,7 +385,7 @@ fn render_status(status: &JobStatus, group: Option<&str>) -> String {
     }
     let job = group.unwrap_or(&status.job);
     lines.extend(status.cutover_wait().map(|it| format!("waiting for {it}")));
-    lines.extend(super::status::stall_line(status));
+    lines.extend(crate::output::stall::stall_line(status));
     lines.extend(
         status
             .next_step_after_failure()

@@ -3,7 +3,6 @@
 use std::path::Path;
 use std::time::Duration;
 
-use common::base::count_formatting::format_seconds;
 use common::plan::split_and_loss_summary::SplitSummary;
 use control::state::{Intent, Phase, TableState};
 use control::status::JobStatus;
@@ -97,7 +96,7 @@ fn render_text(status: &JobStatus) -> String {
             changes.altered, changes.synced, changes.reloaded, changes.added
         ));
     }
-    lines.extend(stall_line(status));
+    lines.extend(output::stall::stall_line(status));
     lines.extend(
         status
             .overcommitted
@@ -142,15 +141,6 @@ fn render_text(status: &JobStatus) -> String {
         lines.push(format!("\nnext: {next}"));
     }
     lines.join("\n")
-}
-
-pub(super) fn stall_line(status: &JobStatus) -> Option<String> {
-    let stall = status.stalled.as_ref()?;
-    let time = format_seconds(status.now_ms.since(stall.since_ms));
-    Some(format!(
-        "stalled     no progress for {time}: {}",
-        stall.reason
-    ))
 }
 
 /// Returns the status line that lists the job's throttling settings, if any are set.

@@ -19,7 +19,6 @@ use url::Url;
 
 use self::file_parsers::{ClientOptions, OptionLine};
 use self::raw_url::{DefaultParams, RawUrlParts};
-use super::endpoint_url::percent_decode;
 use crate::output;
 
 /// Environment variables that affect connection settings.
@@ -506,6 +505,18 @@ fn client_certificate_options(
     named
         .filter_map(|(option, file)| Some((option, file?)))
         .collect()
+}
+
+/// Decodes percent-encoded text, for example `%40` to `@`.
+pub fn percent_decode(text: &str) -> std::result::Result<String, String> {
+    let wrong =
+        "has a password with a % that is not followed by two hexadecimal digits: write % as %25";
+    let bytes: Vec<u8> = percent_encoding::percent_decode_str(text).collect();
+    // The decoder passes invalid escapes through. Each valid one shortens the text by two bytes.
+    if bytes.len() + 2 * text.matches('%').count() != text.len() {
+        return Err(wrong.to_owned());
+    }
+    String::from_utf8(bytes).map_err(|_| "has a password that is not valid UTF-8".to_owned())
 }
 
 #[cfg(test)]

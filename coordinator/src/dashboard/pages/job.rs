@@ -1,20 +1,17 @@
 //! The overview of one job: its health, its end, what limits it, and what to do next.
 
-use std::time::Duration;
-
 use common::base::count_formatting::{
     format_bytes, format_compact, format_count, format_seconds, plural,
 };
 use common::cdc::FollowMode;
 use common::cutover::Side;
 use control::state::{Intent, Phase};
-use control::status::progress::format_eta;
 use control::status::{JobStatus, StepProgress};
 use maud::{Markup, html};
 
 use super::widgets::{
     ActionButton, Tone, Viewer, button_row, duration_or_unknown, failure_card, health_badge,
-    job_path, progress_bar, table, tile, time,
+    job_path, progress_bar, table, tile, time, time_left,
 };
 use crate::dashboard::actions::JobAction;
 use crate::dashboard::assessment::{Commands, can_resume};
@@ -250,14 +247,6 @@ fn step_card(step: &StepProgress) -> Markup {
             @if !step.running.is_empty() { (table(step.kind.label(), &["Running", "Progress", "Stage"], rows)) }
         }
     }
-}
-
-pub(crate) fn time_left(job: &JobResource) -> Option<String> {
-    let (low, high) = job.forecast.eta_ms?;
-    Some(format_eta((
-        Duration::from_millis(low),
-        Duration::from_millis(high),
-    )))
 }
 
 /// Shows the phases that a job of this kind passes through.

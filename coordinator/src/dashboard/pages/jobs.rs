@@ -6,9 +6,8 @@ use control::state::Phase;
 use maud::{Markup, html};
 
 use super::cluster::policy_alerts;
-use super::job::time_left;
 use super::widgets::{
-    Tone, Viewer, badge, duration_or_unknown, health_badge, job_path, progress_bar, word,
+    Tone, Viewer, badge, duration_or_unknown, health_badge, job_path, progress_bar, time_left, word,
 };
 use crate::dashboard::assessment::Health;
 use crate::dashboard::resources::{JobFilter, JobOrder, JobResource, JobsResource};

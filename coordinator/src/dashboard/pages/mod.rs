@@ -19,7 +19,6 @@ use maud::{DOCTYPE, Markup, html};
 
 pub(super) use self::widgets::Viewer;
 use self::widgets::{job_path, path_segment};
-use super::api::prefers_html;
 
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 const STYLE: &str = "text/css; charset=utf-8";
@@ -287,4 +286,8 @@ fn action_dialog() -> Markup {
             }
         }
     }
+}
+
+pub(super) fn prefers_html(headers: &HeaderMap) -> bool {
+    { headers.get(header::ACCEPT) }.is_some_and(|types| types.as_bytes().starts_with(b"text/html"))
 }

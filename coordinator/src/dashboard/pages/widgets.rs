@@ -1,16 +1,19 @@
 //! The parts that several pages share. Every state has a word and a symbol besides its color.
 
 use std::fmt::Debug;
+use std::time::Duration;
 
 use common::base::count_formatting::{format_count, format_seconds, plural};
 use common::base::error_code::Failure;
 use common::base::id::Millis;
+use control::status::progress::format_eta;
 use maud::{Markup, html};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::dashboard::actions::JobAction;
 use crate::dashboard::assessment::{Commands, Health};
 use crate::dashboard::paging::Paging;
+use crate::dashboard::resources::JobResource;
 
 /// The user for whom a page is rendered.
 #[derive(Clone, Copy)]
@@ -216,4 +219,12 @@ pub(crate) fn button_row(buttons: &[ActionButton], viewer: Viewer) -> Markup {
             }
         }
     }
+}
+
+pub(super) fn time_left(job: &JobResource) -> Option<String> {
+    let (low, high) = job.forecast.eta_ms?;
+    Some(format_eta((
+        Duration::from_millis(low),
+        Duration::from_millis(high),
+    )))
 }

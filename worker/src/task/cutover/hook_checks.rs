@@ -16,7 +16,6 @@ use common::cutover::{CutoverTask, Hook, HookCall, HookKind, HookRun, Side};
 use common::plan::preflight_result::{Check, CheckOutcome, CheckScope};
 use connector_base::shared::preflight::check_result_builders::with_fixes;
 use connector_base::{Error, Result};
-use rustix::fs::Access;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
@@ -26,6 +25,7 @@ use url::Url;
 
 use super::endpoint::{group_kind, hook_call, runs_hooks};
 use super::hooks::{self, CallMode};
+use crate::policy::program_lookup::find_executable;
 use crate::runtime::work_unit_context::TaskContext;
 
 /// A script opts in with this text near its start, and a URL with this fragment.
@@ -181,19 +181,6 @@ fn find_started_file<'a>(mut words: impl Iterator<Item = &'a str>) -> io::Result
         }
         Some(script) => find_executable(script),
     }
-}
-
-pub(crate) fn find_executable(program: &str) -> io::Result<PathBuf> {
-    let candidates = if program.contains('/') {
-        vec![PathBuf::from(program)]
-    } else {
-        let folders = std::env::var_os("PATH").unwrap_or_default();
-        Vec::from_iter(std::env::split_paths(&folders).map(|folder| folder.join(program)))
-    };
-    candidates
-        .into_iter()
-        .find(|path| path.is_file() && rustix::fs::access(path.as_path(), Access::EXEC_OK).is_ok())
-        .ok_or_else(|| io::Error::other(format!("{program} is not an executable file")))
 }
 
 /// Returns the start of a file, or nothing if it is unreadable, which a compiled program may be.

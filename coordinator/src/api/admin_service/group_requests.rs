@@ -6,14 +6,15 @@ use common::base::error_code::{Code, Failure};
 use common::base::id::JobId;
 use common::spec::job::RewriteOverrides;
 use control::scheduling::cluster_observations::ClusterView;
-use control::state::{Command, Job, State};
+use control::state::{Command, State};
 use control::status;
 use proto::v1;
 use serde_json::{Value, json};
 use tonic::{Code as Grpc, Status};
 
-use super::admin_service::{AdminService, Reply, json_reply};
-use super::request_validation::{REPAIR_SPEC_BYTES_MAX, check_size, invalid_request};
+use super::{AdminService, Reply, json_reply};
+use crate::api::job_lookup::owning_group;
+use crate::api::request_validation::{REPAIR_SPEC_BYTES_MAX, check_size, invalid_request};
 use crate::shared_context::no_such_job;
 
 impl AdminService {
@@ -93,32 +94,6 @@ impl AdminService {
         self.propose_to_group(group, Command::ResyncGroup { name, overrides })
             .await
     }
-}
-
-/// Returns the members that have not completed or been cancelled, or else all members.
-pub(super) fn unfinished_members<'a>(state: &'a State, group: &str) -> Vec<(JobId, &'a Job)> {
-    let mut members = state.group_members(group);
-    let is_unfinished = |(_, job): &(JobId, &Job)| !job.is_finished();
-    if members.iter().any(is_unfinished) {
-        members.retain(is_unfinished);
-    }
-    members
-}
-
-/// Returns the group of a member, or of a member's reverse replication or table reload.
-pub(crate) fn owning_group(job: &Job) -> Option<&str> {
-    let group = job.group().filter(|_| job.spec.purpose.is_migration())?;
-    Some(&group.name)
-}
-
-/// Returns the members of the group `name`, or else the job of that name.
-pub(crate) fn jobs_named(state: &State, name: &str) -> Vec<JobId> {
-    let mut jobs = state.group_members(name);
-    if jobs.is_empty() {
-        jobs.extend(state.job_named(name));
-    }
-    let retired = state.retired_members(name).into_iter().map(|job| job.id);
-    jobs.into_iter().map(|(id, _)| id).chain(retired).collect()
 }
 
 /// Returns the response of `sterna jobs`. Groups are listed in `groups`, and their jobs name them.

@@ -7,8 +7,8 @@ use proto::v1;
 use serde::de::DeserializeOwned;
 use tonic::Status;
 
-use super::admin_service::{AdminService, Reply, json_reply};
-use super::request_validation::{REPAIR_SPEC_BYTES_MAX, check_size, invalid_request};
+use super::{AdminService, Reply, json_reply};
+use crate::api::request_validation::{REPAIR_SPEC_BYTES_MAX, check_size, invalid_request};
 use crate::shared_context::rejection_status;
 
 impl AdminService {

@@ -10,9 +10,9 @@ use proto::v1;
 use serde_json::Value;
 use tonic::Code as Grpc;
 
-use super::admin_service::{AdminService, Reply, json_reply};
-use super::group_requests::unfinished_members;
-use super::request_validation;
+use super::{AdminService, Reply, json_reply};
+use crate::api::job_lookup::unfinished_members;
+use crate::api::request_validation;
 use crate::shared_context::{internal_error, no_such_job};
 
 /// How long a request waits for the inspection of the source. Clients time out after 10 s.

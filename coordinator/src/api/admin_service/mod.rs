@@ -4,6 +4,11 @@
 //! rules themselves are enforced by the replicated state. Any coordinator accepts requests;
 //! [`LeaderRouter`] forwards them to the leader.
 
+mod group_requests;
+mod operator_requests;
+mod reload_requests;
+mod rewrite_requests;
+
 use std::pin::Pin;
 
 use common::base::error_code::{Code, Failure};
@@ -22,10 +27,10 @@ use serde::Serialize;
 use tonic::transport::Channel;
 use tonic::{Code as Grpc, Request, Response, Status};
 
+use self::operator_requests::{require_credentials, usage};
 use super::event_stream::{EventReader, History};
-use super::group_requests::{self, jobs_named, unfinished_members};
+use super::job_lookup::{jobs_named, unfinished_members};
 use super::leader_forwarding::{LeaderRouter, caller_of, routed};
-use super::operator_requests::{require_credentials, usage};
 use super::request_validation::{self, PEER_TEXT_BYTES_MAX, invalid_request};
 use crate::fault_injection;
 use crate::raft::{Peer, ProposeError};

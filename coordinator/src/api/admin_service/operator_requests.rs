@@ -9,9 +9,9 @@ use proto::v1;
 use serde_json::json;
 use tonic::{Code as Grpc, Request, Response, Status};
 
-use super::admin_service::{AdminService, Reply, json_reply};
-use super::leader_forwarding::caller_of;
-use super::request_validation::invalid_request;
+use super::{AdminService, Reply, json_reply};
+use crate::api::leader_forwarding::caller_of;
+use crate::api::request_validation::invalid_request;
 use crate::dashboard::queries;
 use crate::raft::snapshot_file;
 use crate::shared_context::internal_error;
