@@ -1,7 +1,9 @@
 //! UTF-8 in `latin1` columns arrives decoded or not at all, unless the user accepts it as it is read.
 
+use serde_json::Value;
 use test_support::processes::sterna_command::Sterna;
 use test_support::test_env::Kind::{Mariadb, Postgres, Sqlite};
+use test_support::wait::{secs, until};
 
 use super::fixture::{Migration, assert_true, summarize, until_true};
 
@@ -175,4 +177,45 @@ async fn a_decoded_column_can_be_cast_to_a_type_with_a_character_set() {
     );
     job.run_job("clone", &[DECODE]).await.expect_ok();
     assert_true(&job.target, &["name = 'René' FROM t"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_acceptance_reaches_a_table_that_cdc_has_altered() {
+    let job = Migration::new((Mariadb, NAMES), (Postgres, "")).await;
+    let mut live = job.follow("", &["--drift=apply"]).await;
+    job.source
+        .exec(&[
+            "ALTER TABLE t ADD city varchar(9)",
+            "INSERT INTO t VALUES (1, 'a', 'b')",
+        ])
+        .await;
+    until_true(&job.target, "count(*) = 1 FROM t").await;
+    job.source.exec(&["UPDATE t SET city = 'ZÃ¼rich'"]).await;
+    until("the job to stop", secs(60), || {
+        std::future::ready((!live.process().is_running()).then_some(()))
+    })
+    .await;
+    let (file, state) = (live.file("job.toml"), live.file("state"));
+    let clone = ["clone", "-f", &file, "--state-dir", &state, "--drift=apply"];
+    let options = ["--complete", "--accept=utf8-in-latin1:t.city"];
+    Sterna::new(job.env.dir.path(), &clone)
+        .args(&options)
+        .ok()
+        .await;
+    assert_true(&job.target, &["city = 'ZÃ¼rich' FROM t"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn utf8_in_a_latin1_change_stops_cdc_after_a_failback() {
+    let job = Migration::new((Mariadb, NAMES), (Postgres, "")).await;
+    let live = job.follow("", &[]).await;
+    live.switch("cutover").await;
+    live.switch("reverse").await;
+    job.source
+        .exec(&["INSERT INTO t VALUES (1, 'RenÃ©')"])
+        .await;
+    let names_loss = |status: &Value| status.to_string().contains("looks like UTF-8");
+    live.until("the value to be reported", names_loss).await;
+    assert_true(&job.target, &["count(*) = 0 FROM t"]).await;
+    live.stop("INT").await;
 }

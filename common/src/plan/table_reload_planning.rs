@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::data_loss::Loss;
 use super::loss_acceptance::LossAcceptance;
+use super::mapping::refresh_accepted_losses;
 use super::{Plan, TablePlan, naming};
 use crate::base::error_code::Failure;
 use crate::base::glob_pattern::{Pattern, escape};
@@ -172,6 +173,25 @@ impl Plan {
 }
 
 impl TablePlan {
+    /// Returns the plan of an altered table with the losses that the user has accepted since CDC stored
+    /// it. Its own acceptances stay, because they may come from a column's former name.
+    pub fn with_later_acceptances(&self, spec: &JobSpec) -> TablePlan {
+        let mut table = self.clone();
+        if spec.accept.iter().any(LossAcceptance::is_conversion) {
+            let spec = with_planned_rules(spec, std::slice::from_ref(self), &[&self.source]);
+            refresh_accepted_losses(self.rows(), &self.target, &mut table.columns, &spec);
+            let stored = self.columns.iter().flat_map(|verdict| &verdict.losses);
+            let current = table
+                .columns
+                .iter_mut()
+                .flat_map(|verdict| &mut verdict.losses);
+            for (current, stored) in current.zip(stored) {
+                current.accepted |= stored.accepted;
+            }
+        }
+        table
+    }
+
     /// Makes `spec` accept this table's accepted losses in its new source definition `now`, in which
     /// the table and its columns may have other names.
     pub fn carry_losses(&self, spec: &mut JobSpec, now: &TableSchema, origins: &ColumnOrigins) {

@@ -288,7 +288,7 @@ pub(super) fn equivalent_migration(spec: &JobSpec) -> JobSpec {
     if matches!(spec.purpose, JobPurpose::Repair(_)) {
         let garbles = |acceptance: &LossAcceptance| acceptance.loss == Loss::Utf8InLatin1;
         accept.retain(|acceptance| !garbles(acceptance));
-        accept.extend(spec.accept.iter().cloned().filter(garbles));
+        accept.extend(spec.accept.iter().filter(|stated| garbles(stated)).cloned());
     }
     JobSpec {
         purpose: JobPurpose::Migrate,

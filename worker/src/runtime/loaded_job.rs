@@ -90,7 +90,10 @@ impl LoadedJob {
     }
 
     /// Returns the job with the `altered` and added tables of a CDC checkpoint.
-    pub(crate) fn with_altered(&self, altered: &TablePlans) -> LoadedJob {
+    pub(crate) fn with_altered(&self, stored: &TablePlans) -> LoadedJob {
+        let current =
+            |(no, table): (&TableNo, &TablePlan)| (*no, table.with_later_acceptances(&self.spec));
+        let altered = &TablePlans::from_iter(stored.iter().map(current));
         match &self.own_tables {
             _ if altered
                 .iter()

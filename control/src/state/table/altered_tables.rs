@@ -22,7 +22,7 @@ impl Job {
             let known = plan.tables.get(no.0 as usize);
             let table = TablePlan {
                 split: known.map_or(TableSplit::Elsewhere, |known| known.split.clone()),
-                ..table.clone()
+                ..table.with_later_acceptances(&self.spec)
             };
             if known != Some(&table) {
                 revised.insert(*no, table);

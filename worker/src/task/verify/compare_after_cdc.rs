@@ -46,7 +46,8 @@ pub(crate) async fn run(
 ) -> Result<TaskResult> {
     // The plan includes the changes of finished CDC tasks, but during a cutover one is still running.
     let altered = if writes_blocked {
-        read_checkpoint(ctx).await?.altered.remove(&no)
+        let stored = read_checkpoint(ctx).await?.altered.remove(&no);
+        stored.map(|table| table.with_later_acceptances(&ctx.job.spec))
     } else {
         None
     };
