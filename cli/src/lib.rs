@@ -1,5 +1,6 @@
 //! The command line of Sterna. Besides [`main`], it exports only what the fault drills use.
 
+mod cancellation;
 mod cli;
 mod cluster_client;
 mod commands;

@@ -11,8 +11,8 @@ use common::spec::job::JobSpec;
 use control::state::{Intent, Phase};
 use control::status::JobStatus;
 
+use crate::cancellation;
 use crate::cluster_client::{ClusterClient, new_uid};
-use crate::embedded::resume;
 use crate::output::error::Result;
 
 /// The latest run of a group.
@@ -146,7 +146,7 @@ impl SubmittedGroup {
             .unfinished()
             .filter(|job| is_cancelled(job) || !is_wanted(job, wanted))
         {
-            Box::pin(resume::cancel(client, &job.job, &report)).await?;
+            Box::pin(cancellation::cancel(client, &job.job, &report)).await?;
         }
         Box::pin(client.submit_group(wanted, &new_uid())).await?;
         Ok(true)

@@ -181,16 +181,17 @@ async fn a_decoded_column_can_be_cast_to_a_type_with_a_character_set() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_acceptance_reaches_a_table_that_cdc_has_altered() {
-    let job = Migration::new((Mariadb, NAMES), (Postgres, "")).await;
+    let source = format!("{NAMES}; INSERT INTO t VALUES (1, 'a')");
+    let job = Migration::new((Mariadb, &source), (Postgres, "")).await;
     let mut live = job.follow("", &["--drift=apply"]).await;
+    live.run(&["pause"]).await.expect_ok();
     job.source
         .exec(&[
             "ALTER TABLE t ADD city varchar(9)",
-            "INSERT INTO t VALUES (1, 'a', 'b')",
+            "UPDATE t SET city = 'ZÃ¼rich'",
         ])
         .await;
-    until_true(&job.target, "count(*) = 1 FROM t").await;
-    job.source.exec(&["UPDATE t SET city = 'ZÃ¼rich'"]).await;
+    live.run(&["resume"]).await.expect_ok();
     until("the job to stop", secs(60), || {
         std::future::ready((!live.process().is_running()).then_some(()))
     })

@@ -15,8 +15,10 @@ use control::status::JobStatus;
 use worker::preflight;
 
 use super::resume::{self, START_OVER, StartAction, retry_while_stopping};
+use super::resumed_options::{effective_spec, resynced_spec};
 use super::state_dir::{self, StateDir, SubmittedJob};
 use super::{RunOptions, finished_migration};
+use crate::cancellation;
 use crate::cluster_client::{ClusterClient, new_uid};
 use crate::config::job_group;
 use crate::output::error::Result;
@@ -80,9 +82,9 @@ impl GroupStart<'_> {
             return Box::pin(self.submit(dir, None)).await;
         };
         let template = if self.options.resync {
-            resume::resynced_spec(&submitted.spec, spec)
+            resynced_spec(&submitted.spec, spec)
         } else {
-            super::resumed_options::effective_spec(&submitted.spec, spec)
+            effective_spec(&submitted.spec, spec)
         };
         // The previous run was killed between completing the group and reporting it.
         let is_recorded = before
@@ -166,7 +168,8 @@ impl GroupStart<'_> {
         if let Some(name) = replaced {
             self.progress
                 .print_message("cancelling the previous run's group and starting a new one");
-            resume::cancel(self.client, name, |text| self.progress.print_message(text)).await?;
+            cancellation::cancel(self.client, name, |text| self.progress.print_message(text))
+                .await?;
         }
         if members.len() > 1 {
             self.progress.print_message(&format!(

@@ -26,6 +26,7 @@ use tokio::time::{Instant, sleep, timeout};
 use self::cluster::EmbeddedCluster;
 use self::group::{GroupRun, GroupStart};
 use self::state_dir::StateDir;
+use crate::cancellation;
 use crate::cli::{GlobalArgs, ProgressMode};
 use crate::cluster_client::{ClusterClient, poll_interval};
 use crate::config::endpoint_url;
@@ -431,7 +432,9 @@ pub async fn cancel_job(
         }
         output::print_note(global.quiet, "cancelling the job …");
         let report = |text: &str| output::print_note(global.quiet, text);
-        resume::cancel(&client, name, report).await.map(|()| true)
+        cancellation::cancel(&client, name, report)
+            .await
+            .map(|()| true)
     };
     let ended = tokio::select! {
         ended = Box::pin(ending) => ended,

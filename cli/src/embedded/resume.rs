@@ -11,9 +11,10 @@ use control::state::{Intent, Phase};
 use control::status::JobStatus;
 use tokio::time::{Instant, sleep};
 
-use super::resumed_options::effective_spec;
+use super::resumed_options::{effective_spec, resynced_spec};
 use super::state_dir::{self, StateDir, SubmittedJob};
 use super::{RunOptions, STOP_DEADLINE, finished_migration};
+use crate::cancellation::cancel;
 use crate::cluster_client::{ClusterClient, new_uid};
 use crate::config::job_builder;
 use crate::output::confirmation;
@@ -21,10 +22,6 @@ use crate::output::error::Result;
 use crate::output::progress::ProgressDisplay;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(150);
-/// Maximum wait for cancelling the previous job, which includes resolving its transactions on the
-/// target.
-const CANCEL_DEADLINE: Duration = Duration::from_secs(120);
-const CANCEL_REPORT_INTERVAL: Duration = Duration::from_secs(15);
 pub(super) const START_OVER: &str =
     "to start over, add --target-mode recreate, which drops the job's tables on the target";
 
@@ -38,17 +35,6 @@ pub(super) enum StartAction {
     /// Cancel the previous job, then submit a new one.
     Replace,
     Refuse(Failure),
-}
-
-/// Returns the options with which to resume a job that resyncs. A resync replaces the start
-/// position and never recreates tables, so `--from` and `--target-mode` are ignored.
-pub(super) fn resynced_spec(known: &JobSpec, spec: &JobSpec) -> JobSpec {
-    let kept = JobSpec {
-        from: known.from.clone(),
-        target_mode: known.target_mode,
-        ..spec.clone()
-    };
-    effective_spec(known, &kept)
 }
 
 /// Chooses how to start, given the status of the previous job and the options (`known`) with which
@@ -377,41 +363,6 @@ pub(super) async fn retry_while_stopping<T>(request: impl AsyncFn() -> Result<T>
             result => return result,
         }
     }
-}
-
-/// Cancels a job or group and waits for its cleanup. `report` prints what delays the cleanup.
-pub async fn cancel(client: &ClusterClient, name: &str, report: impl Fn(&str)) -> Result<()> {
-    client.set_intent(name, "cancel").await?;
-    let deadline = Instant::now() + CANCEL_DEADLINE;
-    let mut report_at = Instant::now();
-    let mut reason = "its cleanup on the source and target has not finished".to_owned();
-    while Instant::now() < deadline {
-        let status = client.job_status(name).await?;
-        if matches!(status.phase, Phase::Cancelled | Phase::Completed) {
-            return Ok(());
-        }
-        // A cleanup that has failed withdraws the intent.
-        if status.phase == Phase::Failed
-            && status.intent != Intent::Cancel
-            && let Some(mut failure) = status.failure
-        {
-            failure.what = format!("cannot finish cancelling {name}: {}", failure.what);
-            return Err(failure);
-        }
-        if let Some(blocker) = status.waits_for {
-            reason = format!("the cleanup is waiting for {blocker}");
-            if Instant::now() >= report_at {
-                report(&reason);
-                report_at = Instant::now() + CANCEL_REPORT_INTERVAL;
-            }
-        }
-        sleep(POLL_INTERVAL).await;
-    }
-    let failure = Failure::new(
-        Code::TimedOut,
-        format!("timed out cancelling {name}: {reason}"),
-    );
-    Err(failure.fix("run the same command again to finish cancelling"))
 }
 
 #[cfg(test)]

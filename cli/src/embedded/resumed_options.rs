@@ -14,3 +14,14 @@ pub(super) fn effective_spec(known: &JobSpec, spec: &JobSpec) -> JobSpec {
     }
     effective
 }
+
+/// Returns the options with which to resume a job that resyncs. A resync replaces the start
+/// position and never recreates tables, so `--from` and `--target-mode` are ignored.
+pub(super) fn resynced_spec(known: &JobSpec, spec: &JobSpec) -> JobSpec {
+    let kept = JobSpec {
+        from: known.from.clone(),
+        target_mode: known.target_mode,
+        ..spec.clone()
+    };
+    effective_spec(known, &kept)
+}
