@@ -220,3 +220,23 @@ async fn utf8_in_a_latin1_change_stops_cdc_after_a_failback() {
     assert_true(&job.target, &["count(*) = 0 FROM t"]).await;
     live.stop("INT").await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_default_or_label_that_arrives_during_cdc_refuses_the_cutover() {
+    let job = Migration::new((Mariadb, NAMES), (Postgres, "")).await;
+    let live = job.follow("", &["--drift=apply"]).await;
+    let changes = [
+        "ALTER TABLE t ALTER name SET DEFAULT 'RenÃ©', ADD city enum('Bern', 'KÃ¶ln')",
+        "INSERT INTO t VALUES (1, 'a', 'Bern')",
+    ];
+    job.source.exec(&changes).await;
+    until_true(&job.target, "count(*) = 1 FROM t").await;
+    let refused = live.run(&["cutover", "--yes", "--wait"]).await;
+    for flag in ["utf8-in-latin1:t.name", "utf8-in-latin1:t.city"] {
+        assert!(
+            refused.code != 0 && refused.to_string().contains(flag),
+            "{refused}"
+        );
+    }
+    live.stop("INT").await;
+}

@@ -52,7 +52,7 @@ pub(crate) async fn review(
     spec: &JobSpec,
     plan: &Plan,
 ) -> Result<Vec<Item>> {
-    let mut items = Vec::new();
+    let mut items = text_encoding::review(plan);
     if ServerZones::are_needed(spec, plan) {
         let zones = assessment_input::read_zones(source, target, spec).await?;
         items.extend(zones.changed_definitions(spec, plan));

@@ -1,4 +1,4 @@
-//! The check `text-encoding`: a `latin1` column whose default or first rows look like UTF-8 would arrive garbled,
+//! The check `text-encoding`: a `latin1` column whose definition or first rows look like UTF-8 would arrive garbled,
 //! so it needs a source encoding or acceptance. The value checks of the copy and of CDC test all other rows.
 
 use std::collections::BTreeSet;
@@ -9,8 +9,8 @@ use common::plan::preflight_result::{Check, CheckScope};
 use common::plan::{Plan, TablePlan};
 use common::row::column_search::ColumnTest;
 use common::row::conversion::encoding::looks_like_utf8_in_latin1;
-use common::schema::ColumnDefault;
 use common::schema::inventory::{Consequence, ENCODING_KIND, Item, Reason};
+use common::schema::{CanonicalType, ColumnDefault};
 use connector_base::Connector;
 use connector_base::shared::preflight::check_result_builders::format_name_list;
 
@@ -23,28 +23,8 @@ const FIX: &str = "`sterna check --data` shows the values; if they are garbled, 
 /// Returns `None` if nothing suspicious was found.
 pub(super) async fn check(source: &dyn Connector, plan: &Plan) -> Option<Check> {
     let found = first_rows::find_columns(source, plan, &converted_columns).await;
-    let mut found = BTreeSet::from_iter(found);
-    for table in &plan.tables {
-        for (column, passes) in converted_columns(table) {
-            if matches!(&column.default, Some(ColumnDefault::Literal(text)) if !passes(text.as_bytes()))
-            {
-                found.insert((table.source.full_name(), column.name));
-            }
-        }
-    }
-    let items = Vec::from_iter(found.into_iter().map(|(table, column)| {
-        let name = format!("{table}.{column}");
-        Item::omitted(
-            ENCODING_KIND,
-            &name,
-            Reason::NotRequested,
-            Consequence::Results,
-        )
-        .with_parent(table)
-        .with_note(format!(
-            "the latin1 column appears to hold UTF-8, so that é would arrive as Ã©: {FIX}"
-        ))
-    }));
+    let found = BTreeSet::from_iter(found.into_iter().chain(garbled_definitions(plan)));
+    let items = Vec::from_iter(found.into_iter().map(item));
     if items.is_empty() {
         return None;
     }
@@ -62,6 +42,43 @@ pub(super) async fn check(source: &dyn Connector, plan: &Plan) -> Option<Check> 
     .means("a character such as é would arrive as Ã©")
     .fix(format!("-- {FIX}"));
     Some(check.with_items(items))
+}
+
+/// Returns the items for the defaults and labels of a running job, which CDC may have changed.
+pub(super) fn review(plan: &Plan) -> Vec<Item> {
+    garbled_definitions(plan).into_iter().map(item).collect()
+}
+
+fn item((table, column): (String, String)) -> Item {
+    let name = format!("{table}.{column}");
+    let note =
+        format!("the latin1 column appears to hold UTF-8, so that é would arrive as Ã©: {FIX}");
+    Item::omitted(
+        ENCODING_KIND,
+        &name,
+        Reason::NotRequested,
+        Consequence::Results,
+    )
+    .with_parent(table)
+    .with_note(note)
+}
+
+/// Returns the table and column names whose default or one of whose labels looks like UTF-8.
+fn garbled_definitions(plan: &Plan) -> Vec<(String, String)> {
+    let mut found = Vec::new();
+    for table in &plan.tables {
+        for (column, passes) in converted_columns(table) {
+            let texts = match (&column.canonical, &column.default) {
+                (CanonicalType::Enum { values } | CanonicalType::Set { values }, _) => &values[..],
+                (_, Some(ColumnDefault::Literal(text))) => std::slice::from_ref(text),
+                _ => &[],
+            };
+            if !texts.iter().all(|text| passes(text.as_bytes())) {
+                found.push((table.source.full_name(), column.name));
+            }
+        }
+    }
+    found
 }
 
 /// Returns the source columns that the job converts from `latin1`.

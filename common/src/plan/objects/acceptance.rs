@@ -17,6 +17,8 @@ use crate::spec::job::JobSpec;
 /// Above this number of items with one consequence, a refusal suggests a wildcard.
 const FLAGS_MAX: usize = 50;
 const NOTES_MAX: usize = 10;
+const DECODING_ADVICE: &str =
+    "accepting utf8-in-latin1 garbles real UTF-8; a new job with a source encoding decodes it";
 
 impl LossAcceptance {
     /// Returns whether the omission of `item` is accepted, by its name or that of its table.
@@ -106,6 +108,7 @@ impl Inventory {
             "the job omits {}",
             refused.describe_omissions().join("; ")
         )];
+        let is_garbled = refused.items.iter().any(|item| item.kind == ENCODING_KIND);
         refused.items.truncate(NOTES_MAX);
         refused.render_notes(&mut lines);
         let flags = Vec::from_iter(flags).join(" ");
@@ -113,9 +116,11 @@ impl Inventory {
             "to continue without these items, add {flags} to the command that starts the job \
              (`accept` in a job file)"
         );
-        Err(Failure::new(Code::LossNotAccepted, lines.join("; "))
-            .fix(fix)
-            .fix(REVIEW_ADVICE))
+        let mut failure = Failure::new(Code::LossNotAccepted, lines.join("; ")).fix(fix);
+        if is_garbled {
+            failure = failure.fix(DECODING_ADVICE);
+        }
+        Err(failure.fix(REVIEW_ADVICE))
     }
 
     /// Returns the check `omissions`, unless nothing is omitted.
