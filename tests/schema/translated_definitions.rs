@@ -323,7 +323,7 @@ async fn a_restore_to_another_engine_asks_for_the_encoding() {
     let restore = || command(&["restore", &archive, &job.target.url]);
     let refused = restore().run().await;
     assert!(
-        refused.stderr.contains("changed-results:t.name"),
+        refused.stderr.contains("utf8-in-latin1:t.name"),
         "{refused}"
     );
     restore().args(&["--source-encoding", "utf-8"]).ok().await;

@@ -662,7 +662,8 @@ fn map_among(
     let nothing = ExistingObjects::default();
     let existing = catalog.there.as_deref().unwrap_or(&nothing);
     let sides = (&catalog.source, &catalog.target);
-    let unshaped = Vec::from_iter(catalog.tables.iter().map(|table| &table.schema));
+    let inspected = catalog.tables.iter().map(|table| &table.schema);
+    let unshaped = inspected.map(|table| (table.full_name(), table)).collect();
     let mut mapped =
         mapping::map_planned_tables((&all, &unshaped), sides, existing, spec, !others.is_empty())?;
     let mut by_index: Vec<Option<_>> = mapped.tables.drain(..).map(Some).collect();

@@ -14,6 +14,7 @@ use crate::engine::{MappingContext, MappingDiagnostics, type_name_parser};
 use crate::plan::data_loss::{ColumnVerdict, Fidelity, Loss, PossibleLoss};
 use crate::plan::naming;
 use crate::row::conversion::Converter;
+use crate::row::conversion::encoding::SourceEncoding;
 use crate::schema::{CanonicalType, Column, EndpointFacts, Engine, StoredForm, TableSchema};
 use crate::spec::job::JobSpec;
 use crate::spec::transform_rules::ColumnRule;
@@ -70,19 +71,13 @@ impl TablePair<'_> {
                     names[0], source.native_type, target.native_type
                 ));
             }
-            if encoding.iter().any(|stated| stated.is_read_as_latin1)
-                && self.filter_misreads(source)
-            {
-                mapping.spec.push(format!("{}: {MISREAD_FILTER}", names[0]));
-            }
-            if let Some(rule) = origin.column_rule(&source.name) {
-                let problem = self.unusable_option(rule, &assessed, encoding.is_some());
-                mapping
-                    .spec
-                    .extend(problem.map(|why| format!("{}: {why}", names[0])));
-                if rule.cast.is_some() || rule.stored_as.is_some() {
-                    accepted.excuse(&names);
-                }
+            let problems = self.rule_problems(source, &assessed, encoding.as_ref());
+            mapping
+                .spec
+                .extend(problems.map(|why| format!("{}: {why}", names[0])));
+            let rule = origin.column_rule(&source.name);
+            if rule.is_some_and(|rule| rule.cast.is_some() || rule.stored_as.is_some()) {
+                accepted.excuse(&names);
             }
             let mut allowed = accepted.meet(&names, &assessed.losses);
             let lossy = assessed.losses.iter().position(|it| *it == Loss::TypeCast);
@@ -200,6 +195,24 @@ impl TablePair<'_> {
             .into_iter()
             .chain(decodes_json.then_some(Loss::NulInText))
             .chain(may_be_utf8.then_some(Loss::Utf8InLatin1))
+    }
+
+    /// Explains why the table's rules cannot be applied to a column as the user expects.
+    fn rule_problems(
+        &self,
+        source: &Column,
+        assessed: &ColumnAssessment,
+        encoding: Option<&SourceEncoding>,
+    ) -> impl Iterator<Item = &'static str> + use<> {
+        let is_misread =
+            encoding.is_some_and(|stated| stated.is_read_as_latin1) && self.filter_misreads(source);
+        let rule = self.origin.column_rule(&source.name);
+        let unusable =
+            rule.and_then(|rule| self.unusable_option(rule, assessed, encoding.is_some()));
+        is_misread
+            .then_some(MISREAD_FILTER)
+            .into_iter()
+            .chain(unusable)
     }
 
     /// Explains why a column rule's `encoding` or `stored_as` would have no effect.

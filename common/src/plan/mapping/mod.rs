@@ -71,14 +71,20 @@ pub fn map_tables(
     spec: &JobSpec,
 ) -> Result<MappedTables, Failure> {
     let existing = ExistingObjects::default();
-    map_planned_tables((sources, &[]), (source, target), &existing, spec, false)
+    map_planned_tables(
+        (sources, &BTreeMap::new()),
+        (source, target),
+        &existing,
+        spec,
+        false,
+    )
 }
 
 /// Like [`map_tables`], but adopts the definitions of tables that already exist on the target. `unshaped`
-/// has the source tables before the rules.
+/// has the source tables before the rules, by full name.
 /// With `is_replan`, the columns of the job's accepted losses may have been dropped or renamed.
 pub(super) fn map_planned_tables(
-    (sources, unshaped): (&[&TableSchema], &[&TableSchema]),
+    (sources, unshaped): (&[&TableSchema], &BTreeMap<String, &TableSchema>),
     (source, target): (&EndpointFacts, &EndpointFacts),
     existing: &ExistingObjects,
     spec: &JobSpec,
@@ -108,7 +114,6 @@ pub(super) fn map_planned_tables(
     let mut matcher = accepted_losses::AcceptanceMatcher::new(spec);
     let has_implied_losses =
         spec.accept.iter().any(LossAcceptance::is_implied) || spec.rounds_in_reverse();
-    let unshaped = BTreeMap::from_iter(unshaped.iter().map(|table| (table.full_name(), *table)));
     for (from, to) in sources.iter().zip(&mut tables) {
         let origin = find_origin(spec, from);
         let onto = needs_existing_definition(&origin, to, existing, (source, target))
