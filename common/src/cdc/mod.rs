@@ -156,11 +156,6 @@ impl UnreplicatedTables {
         self.aside.is_empty() && self.newcomers.is_empty()
     }
 
-    /// Returns whether every selected table that still exists on the source is being replicated.
-    pub fn is_all_followed(&self) -> bool {
-        self.newcomers.is_empty() && self.aside.values().all(TableSuspension::is_gone)
-    }
-
     /// Adds the suspended and new tables of `other`. The need for a reload overrides staleness.
     pub fn merge(&mut self, other: &UnreplicatedTables) {
         for (no, table) in &other.aside {
@@ -174,7 +169,7 @@ impl UnreplicatedTables {
     }
 
     /// Marks as dropped each suspended table that `other` records as dropped.
-    pub fn recall_gone(&mut self, other: &UnreplicatedTables) {
+    fn recall_gone(&mut self, other: &UnreplicatedTables) {
         for (no, table) in &mut self.aside {
             if other.aside.get(no).is_some_and(TableSuspension::is_gone) {
                 *table = table.clone().into_gone();
@@ -210,6 +205,16 @@ pub struct ChangeCounts {
 impl ChangeCounts {
     pub fn rows(&self) -> u64 {
         self.inserts + self.updates + self.deletes
+    }
+
+    /// Counts one row change. A truncation is none.
+    pub fn count(&mut self, op: ChangeOp) {
+        match op {
+            ChangeOp::Insert => self.inserts += 1,
+            ChangeOp::Update => self.updates += 1,
+            ChangeOp::Delete => self.deletes += 1,
+            ChangeOp::Truncate => {}
+        }
     }
 }
 

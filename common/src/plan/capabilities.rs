@@ -19,6 +19,9 @@ use crate::schema::{CanonicalType, CellForm, Engine, TableSchema};
 use crate::spec::job::{FollowMode, JobSpec};
 use crate::spec::transform_rules::ColumnRule;
 
+/// The lowest configured limit of connections that leaves room for a bypass.
+const BYPASS_CONNECTIONS_MIN: u32 = 8;
+
 /// What a CDC job can do with one table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct TableCapabilities {
@@ -167,6 +170,23 @@ impl Plan {
         self.strategy.retains_log
             && !self.target.engine.facts().is_file
             && self.target.archive.is_none()
+    }
+
+    /// Returns whether the other tables can keep flowing while one is altered or synced. Their changes
+    /// then go through the spool.
+    pub fn supports_bypass(&self, spec: &JobSpec) -> bool {
+        let parallel = spec.parallel;
+        let limits = [
+            parallel.max_source_connections,
+            parallel.max_target_connections,
+        ];
+        spec.spool
+            && self.supports_spool()
+            && spec.reload.is_none()
+            && limits
+                .into_iter()
+                .flatten()
+                .all(|limit| limit >= BYPASS_CONNECTIONS_MIN)
     }
 
     /// Returns whether the job can sync the table in place and then continue to replicate it.

@@ -90,6 +90,14 @@ pub struct RewrittenRows {
     pub deleted: u64,
 }
 
+impl std::ops::AddAssign for RewrittenRows {
+    fn add_assign(&mut self, other: Self) {
+        self.inserted += other.inserted;
+        self.updated += other.updated;
+        self.deleted += other.deleted;
+    }
+}
+
 /// The result of a [`FailoverTask`] or a [`ResyncTask`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

@@ -124,6 +124,13 @@ impl SyncContext {
         self.new_target.is_some() || self.request.iter().any(|it| it.repairs_schema)
     }
 
+    /// Returns whether the sync leaves some of the plan's tables alone, which can then keep flowing.
+    pub fn spares_tables(&self, plan: &Plan) -> bool {
+        self.mode == SyncMode::KeptPosition
+            && !self.restores_all_definitions()
+            && (1..plan.tables.len()).contains(&self.tables.len())
+    }
+
     /// Returns why the table is synced, or `None` if it is not.
     pub fn cause(&self, table: TableNo) -> Option<StaleCause> {
         match self.mode {

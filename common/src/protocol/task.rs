@@ -48,7 +48,7 @@ pub enum TaskKind {
         apart: UnreplicatedTables,
         /// Whether a continuous task writes a checkpoint as soon as it is idle.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        closely: bool,
+        checkpoints_when_idle: bool,
     },
     /// Watch the source's change log, and spool it on the target, until a CDC task takes over.
     RetainLog(Box<RetainLogTask>),
@@ -189,6 +189,9 @@ pub struct RetainLogTask {
     pub apart: UnreplicatedTables,
     /// Whether the job fails if the change log is lost.
     pub is_required: bool,
+    /// Whether the task also applies the changes of the tables outside the running sync.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub runs_bypass: bool,
 }
 
 /// The parameters of a task that swaps reloaded tables with the old ones.
@@ -426,6 +429,7 @@ impl TaskKind {
             | TaskKind::Drain(_)
             | TaskKind::Resolve { .. } => (0, 1),
             TaskKind::Snapshot(task) => task.connections(),
+            TaskKind::RetainLog(task) if task.runs_bypass => (2, 3),
             TaskKind::RetainLog(_) => (2, 1),
             TaskKind::Join(_) => (2, 2),
             TaskKind::Inspect { .. }

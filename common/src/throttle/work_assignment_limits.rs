@@ -75,6 +75,7 @@ pub fn throttle_class(kind: &TaskKind) -> ThrottleClass {
         }
         TaskKind::Resync(task) if task.part().is_some() => ThrottleClass::AsWork,
         TaskKind::Follow { .. } | TaskKind::Join(_) => ThrottleClass::AsFollowing,
+        TaskKind::RetainLog(task) if task.runs_bypass => ThrottleClass::AsFollowing,
         TaskKind::Inspect { .. }
         | TaskKind::Cutover(_)
         | TaskKind::Drain(_)

@@ -64,7 +64,7 @@ impl Job {
             include: vec![pattern.to_owned()],
             ..self.spec.clone()
         };
-        self.apart.newcomers.iter().any(|it| spec.chooses(it))
+        self.tables.new.iter().any(|it| spec.chooses(it))
     }
 
     fn set_group(&mut self, group: &GroupMember) {

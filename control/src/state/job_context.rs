@@ -91,7 +91,7 @@ impl State {
             }),
             sync: job.sync_context(),
             retained_tables: stream.unwrap_or(job).alterations.retained_tables.clone(),
-            suspended_tables: job.skipped_tables().collect(),
+            suspended_tables: job.tables.skipped().collect(),
             protected_partitions: job.protected_partitions(),
             rewrite_stage: job.rewrite_stage(),
             source_origin: origin

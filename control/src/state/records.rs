@@ -29,13 +29,12 @@ record_fields!(Job {
     whole: uid, spec, membership, declared_throttle, revision, stage, intent, run,
         submitted_at, phase_since, catalog,
         mark, source_proof, secured, followed, failover, changed_hosts,
-        sync_queue, alterations, complete, apart, to_reload, not_reloaded,
-        reloads_failed, authority, cutover, stream, left, waits, closely,
-        unconfirmed, replay_worker, changed, servers, dropped_foreign_keys,
-        dropped, unmoved, throttled, notified, outage, restored, cutover_evidence,
+        alterations, complete, reloads, authority, cutover, stream, left, is_on_hold,
+        checkpoints_when_idle, unconfirmed, replay_worker, changed, servers, dropped_foreign_keys,
+        unmoved, throttled, notified, outage, restored, cutover_evidence,
         abandoned_children;
     nested: plan, early, totals, verdicts, nulls, differing, units, snapshot,
-        resync, tables, rewrite, comparison_splits, noted, late_items;
+        resync, sync_queue, tables, rewrite, comparison_splits, noted, late_items;
     derived: stored_differences;
 });
 
@@ -55,6 +54,7 @@ impl Record for ResyncPart {}
 impl Record for Partition {}
 impl Record for PartitionSplit {}
 impl Record for RetiredJob {}
+impl Record for common::protocol::recovery_task::RewrittenRows {}
 impl Record for TablePlan {}
 impl Record for TableTotals {}
 impl Record for TableVerdict {}

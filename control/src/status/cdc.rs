@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::ResyncProgress;
 use crate::scheduling::cluster_observations::{CdcProgressHistory, ChangeRates, ClusterView};
 use crate::scheduling::failure_detector::WorkerHealth;
-use crate::state::{Intent, Job, Phase, State, TableState, Task, TaskStage};
+use crate::state::{Intent, Job, Phase, State, TablePhase, Task, TaskStage};
 use common::base::error_code::{Code, Failure};
 use common::base::id::{JobId, Millis, TableNo};
 use common::base::remedy::RunMode;
@@ -247,9 +247,10 @@ pub(super) fn suspended_table_notes(job: &Job) -> Vec<String> {
     let mut notes = Vec::new();
     let to_drop = job.to_drop();
     let (spec, engine) = (&job.spec, plan.target.engine);
+    let unreplicated = job.tables.unreplicated();
     let detached =
-        detach_dropped_partitions::partitions_to_detach(spec, engine, &plan.tables, &job.apart);
-    for (no, entry) in &job.apart.aside {
+        detach_dropped_partitions::partitions_to_detach(spec, engine, &plan.tables, &unreplicated);
+    for (no, entry) in &unreplicated.aside {
         let Some(table) = plan.tables.get(no.0 as usize) else {
             continue;
         };
@@ -257,29 +258,29 @@ pub(super) fn suspended_table_notes(job: &Job) -> Vec<String> {
             continue;
         }
         let table = table.source.full_name();
-        let state = match (job.table_state(*no), job.not_reloaded.get(&table)) {
-            (TableState::Stale(_), _) => "awaits a sync".to_owned(),
-            (TableState::Excluded, _) => {
+        let state = match (job.table_phase(*no), job.reloads.failed.get(&table)) {
+            (TablePhase::Stale(_), _) => "awaits a sync".to_owned(),
+            (TablePhase::Excluded, _) => {
                 let keys = foreign_key_advice(plan, &plan.table(*no).target);
                 format!(
                     "is no longer replicated: the target table is left unchanged and is not \
                      verified{keys}"
                 )
             }
-            (TableState::Dropped, _) if job.dropped.contains(no) => {
+            (TablePhase::Dropped, _) if job.tables.is_dropped_on_target(*no) => {
                 "no longer exists on the source and was dropped on the target".to_owned()
             }
-            (TableState::Dropped, _) if to_drop.contains(no) => {
+            (TablePhase::Dropped, _) if to_drop.contains(no) => {
                 "no longer exists on the source and will be dropped on the target when the \
                  job completes"
                     .to_owned()
             }
-            (TableState::Dropped, _) if detached.contains(no) => {
+            (TablePhase::Dropped, _) if detached.contains(no) => {
                 "no longer exists on the source; on the target, the table partition is \
                  detached and kept as a standalone table"
                     .to_owned()
             }
-            (TableState::Dropped, _) => kept_table_note(job, plan.table(*no)),
+            (TablePhase::Dropped, _) => kept_table_note(job, plan.table(*no)),
             (_, Some(failure)) if job.spec.shares_tables() => format!(
                 "is no longer replicated: {}; exclude the table, or cancel the job, delete the rows \
                  that it added, alter the target and start again",
@@ -296,7 +297,7 @@ pub(super) fn suspended_table_notes(job: &Job) -> Vec<String> {
         notes.push(format!("{table} {state} ({})", entry.why));
     }
     add_failed_reload_notes(job, plan, &mut notes);
-    let new_tables = job.apart.newcomers.iter();
+    let new_tables = job.tables.new.iter();
     notes.extend(new_tables.map(|table| new_table_note(job, table)));
     notes
 }
@@ -304,13 +305,12 @@ pub(super) fn suspended_table_notes(job: &Job) -> Vec<String> {
 /// Adds a note for each failed reload of a table that is neither suspended nor new.
 fn add_failed_reload_notes(job: &Job, plan: &Plan, notes: &mut Vec<String>) {
     let numbered = (0u32..).map(TableNo).zip(&plan.tables);
-    let suspended = numbered.filter(|(no, _)| job.apart.aside.contains_key(no));
+    let suspended = numbered.filter(|(no, _)| job.tables.is_skipped(*no));
     let suspended: Vec<String> = suspended
         .map(|(_, table)| table.source.full_name())
         .collect();
-    let has_note =
-        |table: &String| suspended.contains(table) || job.apart.newcomers.contains(table);
-    for (table, failure) in { job.not_reloaded.iter() }.filter(|(table, _)| !has_note(table)) {
+    let has_note = |table: &String| suspended.contains(table) || job.tables.new.contains(table);
+    for (table, failure) in { job.reloads.failed.iter() }.filter(|(table, _)| !has_note(table)) {
         let why = &failure.what;
         notes.push(format!(
             "{table} could not be reloaded and is unchanged on the target: {why}"
@@ -345,15 +345,15 @@ fn kept_table_note(job: &Job, table: &TablePlan) -> String {
 /// Returns the note for a table that was created on the source after the job was planned.
 fn new_table_note(job: &Job, table: &str) -> String {
     let is_added = job.spec.has_added_tables && job.spec.include.iter().any(|it| it == table);
-    if is_added && !job.not_reloaded.contains_key(table) {
+    if is_added && !job.reloads.failed.contains_key(table) {
         return format!("{table} was added to the job and is not copied yet");
     }
-    let state = match job.not_reloaded.get(table) {
+    let state = match job.reloads.failed.get(table) {
         Some(failure) => format!("could not be copied: {}", failure.what),
         None => "is not copied".to_owned(),
     };
     let command = job.retry_reload_action(table).render(RunMode::Cluster);
-    let remedy = if let Some(failure) = job.not_reloaded.get(table) {
+    let remedy = if let Some(failure) = job.reloads.failed.get(table) {
         format!("{}, then run `{command}`", reload_advice(table, failure))
     } else if job.spec.drift == DriftMode::Apply {
         "the job will copy it automatically".to_owned()

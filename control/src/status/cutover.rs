@@ -277,7 +277,7 @@ fn reverse_warnings(job: &Job, reverse: &Job, is_stopped: bool) -> Vec<String> {
             job.command_name()
         )
     });
-    let failed = reverse.not_reloaded.iter().map(|(table, why)| {
+    let failed = reverse.reloads.failed.iter().map(|(table, why)| {
         if why.code == Code::NoTableMatches {
             return format!("{table} could not be reloaded: {}", why.what);
         }

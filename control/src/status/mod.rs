@@ -53,7 +53,7 @@ use crate::scheduling::failure_detector::WorkerHealth;
 pub use crate::scheduling::step_progress::{RunningStep, StepKind, StepProgress, step_progress};
 use crate::state::{
     CopyConsistency, Intent, Job, PartitionStage, Phase, RetiredJob, State, TableChangeCounts,
-    TableState, TaskStage,
+    TablePhase, TaskStage,
 };
 use common::base::error_code::Failure;
 use common::base::failure_json::API_VERSION;
@@ -564,8 +564,8 @@ fn table_statuses(job: &Job) -> Vec<TableStatus> {
     let to_drop = job.to_drop();
     let is_dropped = |no: TableNo| {
         matches!(
-            job.table_state(no),
-            TableState::Dropped | TableState::Excluded
+            job.table_phase(no),
+            TablePhase::Dropped | TablePhase::Excluded
         )
     };
     let status = pairs.map(|(no, (table, totals))| TableStatus {

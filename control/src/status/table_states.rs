@@ -14,7 +14,7 @@ use common::base::count_formatting::format_count;
 use common::base::id::{JobId, TableNo};
 use common::schema::inventory::Inventory;
 
-/// The JSON form of a [`TableState`](crate::state::TableState).
+/// The JSON form of a [`TablePhase`](crate::state::TablePhase).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TableStateStatus {
     pub state: String,

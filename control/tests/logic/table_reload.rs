@@ -21,7 +21,7 @@ use common::verify::{DifferenceKind, SchemaDifference, TableRange};
 use control::scheduling::directives::worker_directives;
 use control::state::Entry;
 use control::state::{
-    Command, EventKind, Intent, Phase, Rejected, SwitchRequest, TableState, TaskStage,
+    Command, EventKind, Intent, Phase, Rejected, SwitchRequest, TablePhase, TaskStage,
 };
 
 use crate::support::cluster_model::{self, ClusterModel, JOB, schema};
@@ -357,9 +357,9 @@ fn failed_reload_blocks_completion_but_not_cdc() {
     assert_eq!(cluster.phase(JOB), Phase::Following);
     let job = cluster.model.state.job(JOB).expect("the job exists");
     assert!(
-        job.not_reloaded.contains_key("users"),
+        job.reloads.failed.contains_key("users"),
         "{:?}",
-        job.not_reloaded
+        job.reloads.failed
     );
     cluster.complete(fails);
     assert_eq!(cluster.phase(JOB), Phase::Failed);
@@ -409,7 +409,7 @@ fn reload_of_unknown_table_does_not_block_the_job() {
     cluster.reload("ordres");
     cluster.run_until_idle(TABLES_MISSING);
     let job = cluster.model.state.job(JOB).expect("the job exists");
-    assert!(job.not_reloaded.contains_key("ordres"));
+    assert!(job.reloads.failed.contains_key("ordres"));
     cluster.complete(TABLES_MISSING);
     assert_eq!(cluster.phase(JOB), Phase::Completed);
 }
@@ -422,7 +422,7 @@ fn unknown_table_beside_a_known_one_is_reported() {
     cluster.model.apply(command).expect("the job is following");
     cluster.run_until_idle(NO_OVERRIDE);
     let job = cluster.model.state.job(JOB).expect("the job exists");
-    assert_eq!(Vec::from_iter(job.not_reloaded.keys()), ["ordres"]);
+    assert_eq!(Vec::from_iter(job.reloads.failed.keys()), ["ordres"]);
     cluster.complete(NO_OVERRIDE);
     assert_eq!(cluster.phase(JOB), Phase::Completed);
 }
@@ -435,7 +435,7 @@ fn table_dropped_before_its_reload_is_left_unchanged() {
     cluster.complete(TABLES_MISSING);
     assert_eq!(cluster.phase(JOB), Phase::Completed);
     let job = cluster.model.state.job(JOB).expect("the job exists");
-    assert!(job.apart.aside[&TableNo(1)].is_gone());
+    assert_eq!(Vec::from_iter(job.tables.gone()), [TableNo(1)]);
 }
 
 /// The job passes through every phase even though none has any work.
@@ -509,11 +509,13 @@ fn dropped_source_table_is_dropped_on_the_target_if_configured() {
     cluster.run_until_idle(TABLES_MISSING);
     let users = BTreeSet::from([TableNo(1)]);
     assert_eq!(job(&cluster).to_drop(), users);
-    assert!(job(&cluster).dropped.is_empty());
+    assert!(!job(&cluster).tables.is_dropped_on_target(TableNo(1)));
     cluster.complete(TABLES_MISSING);
     assert_eq!(cluster.phase(JOB), Phase::Completed);
     let job = job(&cluster);
-    assert_eq!(job.dropped, users);
+    let mut dropped = BTreeSet::from_iter(job.tables.gone());
+    dropped.retain(|table| job.tables.is_dropped_on_target(*table));
+    assert_eq!(dropped, users);
     let kinds: Vec<&str> = job
         .units
         .tasks()
@@ -597,7 +599,7 @@ fn a_stale_table_is_synced_a_bounded_number_of_times_instead_of_reloaded() {
     assert_eq!(cluster.phase(JOB), Phase::Failed);
     let unsynced = cluster.model.state.unsynced_tables(JOB);
     let states: Vec<_> = unsynced.iter().map(|it| (it.no, it.state)).collect();
-    assert_eq!(states, [(Some(table), TableState::Stale(cause))]);
+    assert_eq!(states, [(Some(table), TablePhase::Stale(cause))]);
 
     let resume = Command::SetIntent {
         job: JOB,

@@ -252,7 +252,11 @@ fn last_verification(state: &State, parent: &JobStatus) -> Option<Verification> 
     let is_verification = |job: &&Job| matches!(job.spec.purpose, JobPurpose::Verify(_));
     let job = comparisons(state, stream).filter(is_verification).last()?;
     let is_sampled = matches!(&job.spec.purpose, JobPurpose::Verify(it) if it.sample_permille.is_some() || !it.columns.is_empty());
-    let tables = |job: &Job| job.totals.len().saturating_sub(job.apart.aside.len());
+    let tables = |job: &Job| {
+        job.totals
+            .len()
+            .saturating_sub(job.tables.skipped().count())
+    };
     Some(Verification {
         is_partial: is_sampled || job.verdicts.len() < tables(stream),
         job: job.spec.name.clone(),

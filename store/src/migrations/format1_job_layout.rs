@@ -6,6 +6,13 @@ use rmpv::Value;
 use common::stored::document::{Document, Edit};
 
 pub(super) fn migrate_job(job: &mut Document) {
+    rename(job, "waits", "is_on_hold");
+    rename(job, "closely", "checkpoints_when_idle");
+    for task in job.list("tasks") {
+        if let Some(follow) = task.field("kind").and_then(|kind| kind.field("follow")) {
+            rename(follow, "closely", "checkpoints_when_idle");
+        }
+    }
     let mut units = Value::Nil;
     for (old, new) in [
         ("partitions", "partitions"),
@@ -55,6 +62,12 @@ fn separate_stage_and_run(job: &mut Document) {
     job.set_field("run", run);
 }
 
-fn record<const N: usize>(fields: [(&str, Value); N]) -> Value {
+pub(super) fn record<const N: usize>(fields: [(&str, Value); N]) -> Value {
     Value::Map(fields.map(|(name, value)| (name.into(), value)).into())
+}
+
+fn rename(document: &mut Document, old: &str, new: &str) {
+    if let Some(value) = document.take_field(old) {
+        document.set_field(new, value);
+    }
 }

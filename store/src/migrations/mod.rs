@@ -7,6 +7,7 @@ mod format1_extensions;
 mod format1_job_layout;
 mod format1_job_values;
 mod format1_scheduling;
+mod format1_tables;
 mod from_format1;
 
 use control::state::State;

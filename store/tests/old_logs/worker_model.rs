@@ -71,7 +71,7 @@ fn must_complete(job: &Job) -> bool {
     job.spec.reload.is_none()
         && job.spec.reverse.is_none()
         && job.intent != Intent::Cancel
-        && job.not_reloaded.is_empty()
+        && job.reloads.failed.is_empty()
         && !is_restored
 }
 
@@ -238,7 +238,7 @@ fn checkpoint(job: &Job) -> Checkpoint {
             .unwrap_or_default(),
         ..Checkpoint::default()
     });
-    checkpoint.apart.clone_from(&job.apart);
+    checkpoint.apart = job.tables.unreplicated();
     checkpoint
 }
 

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use common::plan::split_and_loss_summary::SplitSummary;
-use control::state::{Intent, Phase, TableState};
+use control::state::{Intent, Phase, TablePhase};
 use control::status::JobStatus;
 
 use crate::cli::{GlobalArgs, OutputFormat, StatusArgs};
@@ -226,7 +226,7 @@ fn render_tables(status: &JobStatus) -> String {
             yes(table.indexed),
             yes(table.verified),
             match state.map_or("-", |it| it.label()) {
-                label if label == TableState::Streaming.name() => {
+                label if label == TablePhase::Streaming.name() => {
                     stream_problem(status).unwrap_or(label)
                 }
                 label => label,

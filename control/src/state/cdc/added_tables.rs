@@ -12,8 +12,7 @@ use common::base::glob_pattern::unmatched_patterns;
 use common::base::id::{JobId, TableNo};
 use common::spec::transform_rules::TableRule;
 
-use crate::state::table::TableState;
-use crate::state::table::transition::ReloadEvent;
+use crate::state::table::TablePhase;
 use crate::state::{Job, PartitionStage, State};
 use common::spec::job::{JobSpec, exact_pattern};
 
@@ -38,7 +37,7 @@ impl State {
         let mut overrides = parent.spec.overrides;
         if failure.table.iter().any(|name| kept.contains(name)) {
             let mut others = &parent.planned_tables_matching(&spec.include) - &kept;
-            let new = parent.apart.newcomers.difference(&kept);
+            let new = parent.tables.new.difference(&kept);
             others.extend(new.filter(|name| spec.chooses(name)).cloned());
             planned = added;
             planned.extend(others.iter().map(|name| exact_pattern(name)));
@@ -52,7 +51,7 @@ impl State {
         if added.is_empty() {
             return false;
         }
-        parent.record_reload_event(ReloadEvent::Queued(planned));
+        parent.reloads.queue(planned);
         spec.include = added;
         spec.adopt_target();
         let job = self.existing_job(id);
@@ -147,8 +146,8 @@ impl Job {
         let Some(plan) = &self.plan else {
             return BTreeSet::new();
         };
-        let kept = self.skipped_tables().filter(|no| {
-            !matches!(self.table_state(*no), TableState::Stale(_)) && !self.may_rebuild(*no)
+        let kept = self.tables.skipped().filter(|no| {
+            !matches!(self.table_phase(*no), TablePhase::Stale(_)) && !self.may_rebuild(*no)
         });
         &plan.source_names(kept) & &self.planned_tables_matching(patterns)
     }
@@ -160,7 +159,7 @@ impl Job {
         let claimed = plan.flat_map(|plan| &plan.strategy.claimed_tables);
         claimed
             .map(|name| exact_pattern(name))
-            .filter(|it| self.to_reload.contains(it))
+            .filter(|it| self.reloads.queued.contains(it))
             .collect()
     }
 

@@ -54,8 +54,12 @@ impl Job {
                 position: applied.unwrap_or(&start.position).clone(),
                 identity: start.identity.clone(),
             },
-            apart: self.apart.clone(),
+            apart: self.tables.unreplicated(),
             is_required,
+            runs_bypass: plan.supports_bypass(&self.spec)
+                && self
+                    .sync_context()
+                    .is_some_and(|sync| sync.spares_tables(plan)),
         };
         self.units.add_task(TaskKind::RetainLog(Box::new(task)));
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::record::record_fields;
-use common::base::id::{Millis, TaskNo};
+use common::base::id::{Millis, TableNo, TaskNo};
 use common::cdc::{Position, ResyncSnapshots};
 use common::protocol::recovery_task::{ResyncPart, RewrittenRows};
 use common::protocol::table_sync::{SyncMode, SyncOutcome, SyncRequest};
@@ -114,6 +114,8 @@ pub(crate) struct SyncQueue {
     pub request: Option<SyncRequest>,
     /// Its rows and notes are filled in when it is read.
     pub outcome: Option<SyncOutcome>,
+    /// The rows written for the most recent request.
+    pub repaired: BTreeMap<TableNo, RewrittenRows>,
     /// The number of syncs since the job last needed none.
     pub in_a_row: u32,
     /// Whether the job has accepted a new target server, which no sync has checked yet.
@@ -121,6 +123,11 @@ pub(crate) struct SyncQueue {
     /// The last task that has sealed a sync on the target.
     pub sealed: Option<TaskNo>,
 }
+
+record_fields!(SyncQueue {
+    whole: request, outcome, in_a_row, has_new_target, sealed;
+    nested: repaired;
+});
 
 impl SyncQueue {
     pub(crate) fn is_unused(&self) -> bool {

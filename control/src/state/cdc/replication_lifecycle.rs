@@ -4,9 +4,8 @@
 
 use std::sync::Arc;
 
-use crate::state::table::transition::ReloadEvent;
 use crate::state::{
-    Applied, Ending, EventKind, Intent, Job, Phase, Rejected, State, Task, TaskStage,
+    Applied, Ending, EventKind, Intent, Job, Phase, Rejected, ResyncStep, State, Task, TaskStage,
 };
 use common::base::error_code::{Code, Failure};
 use common::base::id::{JobId, TableNo, WorkerId};
@@ -151,7 +150,7 @@ impl State {
                 (kind, kind.and_then(TaskKind::table))
             }
         };
-        if let Some(table) = table.filter(|table| !job.skips_table(*table)) {
+        if let Some(table) = table.filter(|table| !job.tables.is_skipped(*table)) {
             return job.with_reload_remedy(table, failure);
         }
         if kind == Some(&TaskKind::Release) {
@@ -190,7 +189,7 @@ impl Job {
         // Suspended tables must be reloaded or synced first.
         live && more
             || self.spec.adopt
-            || !self.apart.aside.is_empty()
+            || self.tables.has_skipped()
             || self.needs_sync()
             || !self.final_sync_tables().is_empty()
             || self
@@ -245,7 +244,8 @@ impl Job {
             && self.phase() == Phase::Verifying
             && self.spec.drift == DriftMode::Apply
             && self
-                .not_reloaded
+                .reloads
+                .failed
                 .values()
                 .all(|why| why.code == Code::NoTableMatches)
             && self.can_resume_cdc()
@@ -275,7 +275,7 @@ impl Job {
         for table in (0..self.totals.len() as u32).map(TableNo) {
             if self.is_final_in_archive(table) {
                 self.totals[table.0 as usize].indexed = true;
-            } else if !self.skips_table(table) {
+            } else if !self.tables.is_skipped(table) {
                 self.units.add_task(TaskKind::Index { table });
             }
         }
@@ -342,7 +342,7 @@ impl Job {
             { self.followed.as_ref() }.is_some_and(|checkpoint| !checkpoint.altered.is_empty());
         let may_have_new = altered && !self.has_legacy_plan() && self.spec.creates_objects();
         // The foreign keys were waiting for a table that has been dropped, excluded or synced.
-        let waited = (self.resync.is_some() || !self.apart.aside.is_empty())
+        let waited = (self.resync.is_some() || self.tables.has_skipped())
             && !self.spec.has_rows()
             && !self.spec.target.is_archive();
         let Some(plan) = self
@@ -358,7 +358,7 @@ impl Job {
             let has_keys = !planned.target.foreign_keys.is_empty() && !postponed.contains(&table);
             // Skip tables that were dropped or renamed on the source, since another table may now
             // use their constraint names.
-            if has_keys && !self.skips_table(table) {
+            if has_keys && !self.tables.is_skipped(table) {
                 self.units.add_task(TaskKind::ForeignKeys { table });
             }
         }
@@ -380,13 +380,11 @@ impl Job {
             .clone()
             .expect("the CDC start position is established before the copy");
         self.stop_log_retention();
-        let unreplicated = self.apart.clone();
-        let closely = self.closely;
         self.units.add_task(TaskKind::Follow {
             from,
             to,
-            apart: unreplicated,
-            closely,
+            apart: self.tables.unreplicated(),
+            checkpoints_when_idle: self.checkpoints_when_idle,
         });
         true
     }
@@ -433,14 +431,17 @@ impl Job {
     /// Takes over the position and the table states of a checkpoint.
     pub(crate) fn adopt_checkpoint(&mut self, checkpoint: Checkpoint) {
         self.select_changed_retained_tables(&checkpoint.apart.newcomers);
-        let departed = &self.apart.newcomers - &checkpoint.apart.newcomers;
-        self.adopt_suspensions(&checkpoint.apart);
+        let departed = &self.tables.new - &checkpoint.apart.newcomers;
+        let step = self.running_sync().map(|sync| sync.step);
+        let interrupts_sync = step != Some(ResyncStep::Replaying);
+        self.tables
+            .record_report(&checkpoint.apart, interrupts_sync);
         let known = self.followed.replace(checkpoint).unwrap_or_default();
         self.revise_plan_tables();
         self.record_unverified_tables(&known.schema_changes);
         if !departed.is_empty() && self.spec.drift == DriftMode::Apply {
             for name in &departed - &self.planned_tables_matching(&[]) {
-                self.record_reload_event(ReloadEvent::Vanished(&name));
+                self.reloads.forget_vanished(&name);
             }
         }
         // The task may have started before the tables were excluded.

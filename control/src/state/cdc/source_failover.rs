@@ -8,7 +8,6 @@
 //! job continues from them, and stops if a partition or the change log that it needs is missing.
 //! The next table sync checks the rest: definitions, and the results of earlier syncs and reloads.
 
-use crate::state::table::transition::ReloadEvent;
 use crate::state::{Applied, EventKind, Job, PartitionStage, Phase, Rejected, State};
 use common::base::error_code::{Code, Failure};
 use common::base::id::{JobId, Millis, PartitionNo};
@@ -115,7 +114,7 @@ impl State {
             }
         }
         if let Some((reload, patterns)) = reload {
-            job.record_reload_event(ReloadEvent::Queued(patterns));
+            job.reloads.queue(patterns);
             self.cancel_job(reload);
         }
     }

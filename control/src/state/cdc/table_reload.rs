@@ -8,8 +8,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::state::table::record::SyncEvent;
-use crate::state::table::transition::{ReloadEvent, TableEvent};
+use crate::state::table::state::TableEvent;
 use crate::state::{
     Applied, EventKind, Intent, Job, Phase, Rejected, Stage, State, Task, TaskStage,
 };
@@ -73,7 +72,7 @@ impl State {
             return refused("a cutover of the job is in progress".to_owned());
         }
         match job.phase() {
-            Phase::Following => job.record_reload_event(ReloadEvent::Queued(tables)),
+            Phase::Following => job.reloads.queue(tables),
             Phase::Failed if can_resume => {
                 job.queue_reload(tables, "a reload was requested");
                 // Any verification done so far must be repeated.
@@ -102,7 +101,7 @@ impl State {
     pub fn reload_of_patterns(&self, id: JobId, patterns: &[String]) -> Option<JobId> {
         let (stream, job) = self.stream_of(id)?;
         let (reload_id, reload) = self.reload_of(stream)?;
-        let is_served = |it| reload.spec.include.contains(it) && !job.to_reload.contains(it);
+        let is_served = |it| reload.spec.include.contains(it) && !job.reloads.queued.contains(it);
         patterns.iter().all(is_served).then_some(reload_id)
     }
 
@@ -123,13 +122,13 @@ impl State {
         }
         job.queue_automatic_reloads();
         job.refuse_shared_reloads();
-        if job.to_reload.is_empty() {
+        if job.reloads.queued.is_empty() {
             return;
         }
         let mut include = job.interrupted_appends();
         let adopts = !include.is_empty();
         if !adopts {
-            include.extend(job.to_reload.iter().cloned());
+            include.extend(job.reloads.queued.iter().cloned());
         }
         let mut spec = JobSpec {
             include,
@@ -146,7 +145,7 @@ impl State {
             ..job.spec.inherited()
         };
         spec.overrides.allow_mass_delete = adopts && job.spec.overrides.allow_mass_delete;
-        job.record_reload_event(ReloadEvent::Started(&spec));
+        job.reloads.start(&spec);
         spec.name = format!("{}/{}", job.spec.name, reload_label(&spec.include));
         spec.reload = Some(ReloadSpec {
             of: id,
@@ -205,9 +204,10 @@ impl State {
     fn catch_up_reload(&mut self, id: JobId) {
         let now = self.now;
         let job = self.existing_job(id);
-        if let Some(suspension) = job.apart.aside.values().next() {
+        let first = job.tables.skipped().next();
+        if let Some(why) = first.and_then(|no| job.tables.state(no).why()) {
             // A sync has found the table altered, so its copy must not be swapped in.
-            let failure = Failure::new(Code::SchemaDrift, suspension.why.clone());
+            let failure = Failure::new(Code::SchemaDrift, why.to_owned());
             return self.fail(id, failure);
         }
         let is_replay = |task: &&Task| task.kind.is_follow(CdcStopPoint::Now);
@@ -271,7 +271,7 @@ impl State {
             secured: start,
             tasks,
             from,
-            apart: job.apart.clone(),
+            apart: job.tables.unreplicated(),
         })));
         true
     }
@@ -289,9 +289,10 @@ impl State {
             .and_then(|it| it.strategy.untraced_children.clone());
         let job = self.existing_job(id);
         job.add_untraced_children(children);
+        job.retry_unfit_tables();
         for table in Vec::from_iter(job.tables.unrepaired()) {
-            if !job.skips_table(table) {
-                job.tables.record(table, SyncEvent::Replaced);
+            if !job.tables.is_skipped(table) {
+                job.tables.record(table, TableEvent::Reloaded);
             }
         }
         self.record_reloaded_tables(id, join.job);
@@ -306,14 +307,14 @@ impl State {
     fn record_unmatched_patterns(&mut self, id: JobId, by: &str, patterns: &[String]) {
         let job = self.existing_job(id);
         let patterns = job.unknown_patterns(patterns);
-        if patterns.is_empty() || job.alterations.has_vanished_table {
+        if patterns.is_empty() || job.reloads.has_vanished_table {
             return;
         }
         let failure = Job::unmatched_patterns_failure(&patterns);
         // The members of a group look for a new table that only some of them may have.
         if job.group().is_none() {
             let names = patterns.iter().map(|it| unescape_pattern(it)).collect();
-            job.record_reload_event(ReloadEvent::Failed(names, &failure));
+            job.reloads.give_up(names, &failure);
         }
         let by = by.to_owned();
         self.log(Some(id), EventKind::NotReloaded { by, failure });
@@ -352,25 +353,21 @@ impl State {
             job.mark_dropped_on_source(&patterns, &[]);
         }
         // In a live job, the limit applies to one definition, so that it outlasts any deployment.
-        if let Some(hash) = planned.filter(|_| !job.should_finish())
-            && std::mem::replace(&mut job.alterations.failed_definitions, hash) != hash
-        {
-            job.reloads_failed = 0;
-        }
-        job.reloads_failed += 1;
+        let definitions = planned.filter(|_| !job.should_finish());
+        job.reloads.count_failure(definitions);
         let altered = failure.code == Code::SchemaDrift && job.spec.drift == DriftMode::Apply;
         // The members of a group look for a new table that only some of them may have.
         let is_absent = failure.code == Code::NoTableMatches
             && job.group().is_some()
             && !patterns.iter().any(|it| job.knows_table(it));
-        if job.alterations.has_vanished_table {
+        if job.reloads.has_vanished_table {
             // The remaining new tables are queued automatically.
             let (_, planned) = job.split_added(&patterns);
-            job.record_reload_event(ReloadEvent::Queued(planned));
-        } else if altered && job.reloads_failed < RELOADS_IN_A_ROW_MAX {
-            job.record_reload_event(ReloadEvent::Queued(patterns));
+            job.reloads.queue(planned);
+        } else if altered && job.reloads.failures_in_a_row < RELOADS_IN_A_ROW_MAX {
+            job.reloads.queue(patterns);
         } else if !is_absent {
-            job.record_reload_event(ReloadEvent::Failed(tables, failure));
+            job.reloads.give_up(tables, failure);
         }
         let failure = failure.clone();
         self.log(Some(of), EventKind::NotReloaded { by, failure });
@@ -408,8 +405,8 @@ impl State {
         }
         if failure.code != Code::SchemaDrift || !job.alter_before_sync(table, &failure.what) {
             let patterns = Vec::from_iter(failure.table.as_deref().map(exact_pattern));
-            job.record_reload_event(ReloadEvent::Queued(patterns));
-            job.record_table_event(table, TableEvent::Failed(&failure.what));
+            job.reloads.queue(patterns);
+            job.tables.record(table, TableEvent::Failed(&failure.what));
         }
         match lease.unit {
             WorkUnit::Partition(no) => {
@@ -485,17 +482,15 @@ impl Job {
 
     /// Fails the queued reloads of tables to which the job has appended.
     fn refuse_shared_reloads(&mut self) {
-        if !self.spec.shares_tables() || self.to_reload.is_empty() {
+        if !self.spec.shares_tables() || self.reloads.queued.is_empty() {
             return;
         }
-        let (_, refused) = self.split_added(&Vec::from_iter(self.to_reload.iter().cloned()));
+        let (_, refused) = self.split_added(&Vec::from_iter(self.reloads.queued.iter().cloned()));
         for pattern in refused {
-            self.record_reload_event(ReloadEvent::Withdrawn(&pattern));
+            self.reloads.withdraw(&pattern);
             let name = unescape_pattern(&pattern);
-            self.record_reload_event(ReloadEvent::Failed(
-                vec![name],
-                &Job::shared_table_failure(),
-            ));
+            self.reloads
+                .give_up(vec![name], &Job::shared_table_failure());
         }
     }
 

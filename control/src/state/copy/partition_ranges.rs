@@ -15,7 +15,7 @@ impl Job {
         let end = PartitionNo(no.0 + 1);
         let spec = self.spec_of(PartitionRun { first: no, end })?;
         Some(PartitionSpec {
-            left_out: self.skips_table(spec.table),
+            left_out: self.tables.is_skipped(spec.table),
             ..spec
         })
     }

@@ -97,7 +97,7 @@ impl State {
         if !dry_run {
             job.drop_waiting_trigger_removal();
         }
-        attempt.dropped = job.skipped_tables().collect();
+        attempt.dropped = job.tables.skipped().collect();
         job.expire_server_pins();
         job.cutover = Some(Box::new(attempt));
         self.log(Some(id), EventKind::CutoverAsked { round, to, dry_run });
@@ -135,7 +135,7 @@ impl State {
         let must_be_in_sync = stream == id
             || job.spec.reverses_ddl()
             || job.needs_sync()
-            || job.unverified_tables().next().is_some();
+            || job.tables.unverified().next().is_some();
         if must_be_in_sync && let Some(tables) = self.describe_unsynced_tables(stream) {
             let what = format!("{UNREPLICATED_TABLES}; {tables}");
             let mut failure = Failure::new(Code::WrongState, what);
@@ -405,7 +405,7 @@ impl Job {
         if self.authority == to {
             return Err(wrong_state(format!("the {to} is already the active side")));
         }
-        if self.phase() == Phase::CutOver && !self.apart.is_all_followed() {
+        if self.phase() == Phase::CutOver && !self.tables.are_all_replicated() {
             return Err(wrong_state(UNREPLICATED_TABLES));
         }
         Ok(())

@@ -124,7 +124,7 @@ impl State {
             .extend(unrelated.tables.iter().map(|name| exact_pattern(name)));
         let mut stream = Job::new(child_job_uid(&job.uid, number), spec, now);
         stream.alterations.retained_tables = unrelated.retained_tables;
-        stream.waits = true;
+        stream.is_on_hold = true;
         stream.begin_stage();
         self.next_job = number;
         self.jobs.insert(JobId(number), stream);
@@ -219,7 +219,7 @@ impl State {
         if let (Some(start), Some(position)) = (&mut stream.secured, position) {
             start.position = position;
         }
-        stream.waits = false;
+        stream.is_on_hold = false;
         self.sync_rounded_tables(old, new);
         self.advance(new);
     }
@@ -252,7 +252,7 @@ impl Job {
     /// replicated.
     fn reverse_spec(&self, reverse: ReverseReplication, translates: bool) -> JobSpec {
         let plan = self.plan.as_deref().expect("a replicating job has a plan");
-        let is_included = |no: TableNo| !self.skips_table(no);
+        let is_included = |no: TableNo| !self.tables.is_skipped(no);
         let mut spec = reverse_replication_plan::replication_job_spec(
             &self.spec.inherited(),
             plan,

@@ -75,7 +75,7 @@ impl State {
     /// Returns whether the job's replication is on hold for a cutover, and if so advances that
     /// cutover.
     pub(crate) fn yield_to_cutover(&mut self, id: JobId) -> bool {
-        let waits = self.jobs[&id].waits;
+        let waits = self.jobs[&id].is_on_hold;
         if waits {
             self.advance_cutover(id);
         }
@@ -207,7 +207,7 @@ impl State {
             .jobs
             .get_mut(&stream)
             .expect("a cutover has a replication job");
-        stream.closely = true;
+        stream.checkpoints_when_idle = true;
         stream.add_follow(CdcStopPoint::Open);
     }
 
@@ -287,7 +287,7 @@ impl State {
             .jobs
             .get_mut(&stream)
             .expect("the caller checked that the job exists");
-        (job.waits, job.closely) = (true, false);
+        (job.is_on_hold, job.checkpoints_when_idle) = (true, false);
     }
 
     /// Restarts replication and returns to the Draining step after the fencing task's worker was

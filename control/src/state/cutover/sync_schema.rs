@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::state::table::transition::TableEvent;
+use crate::state::table::state::TableEvent;
 use crate::state::{Job, Phase, State};
 use common::base::id::{JobId, TableNo};
 use common::cdc::refresh_planned_objects;
@@ -36,7 +36,7 @@ impl State {
         };
         let (stream, mut task) = (cutover.stream, job.cutover_task(cutover, act));
         let stream = self.existing_job(stream);
-        task.dropped = stream.skipped_tables().collect();
+        task.dropped = stream.tables.skipped().collect();
         stream.units.add_task(TaskKind::Cutover(Box::new(task)));
     }
 
@@ -119,7 +119,7 @@ impl State {
             return;
         };
         let Some(plan) = &stream.plan else { return };
-        let dropped = stream.skipped_tables().collect();
+        let dropped = stream.tables.skipped().collect();
         let mut changed = schema_changes::without_dropped_tables(
             stream.changed.clone(),
             plan,
@@ -172,7 +172,7 @@ impl State {
             let no = no.unwrap_or(TableNo(next));
             let known = plan.tables.get(no.0 as usize);
             next += u32::from(known.is_none());
-            suspensions.push((no, mirror.apart.aside.get(&mirrored_no).cloned()));
+            suspensions.push((no, mirror.tables.state(mirrored_no).suspension()));
             let mut table = if is_mirrored {
                 as_planned_forward(table, job.authority, known)
             } else if is_altered || known.is_none() {
@@ -187,10 +187,11 @@ impl State {
         let job = self.existing_job(id);
         job.replace_tables(tables);
         for (no, suspension) in suspensions {
-            job.record_table_event(no, TableEvent::Mirrored(suspension.as_ref()));
+            job.tables
+                .record(no, TableEvent::Mirrored(suspension.as_ref()));
         }
         job.revision += 1;
-        let dropped = job.skipped_tables().collect();
+        let dropped = job.tables.skipped().collect();
         if let Some(cutover) = job
             .cutover
             .as_deref_mut()
@@ -213,10 +214,11 @@ impl State {
             .filter_map(|no| plan.tables.get(no.0 as usize));
         let known = BTreeSet::from_iter(known.map(|table| stream.name_of(table)));
         let mut dropped = stream
-            .skipped_tables()
+            .tables
+            .skipped()
             .filter_map(|no| replicated.tables.get(no.0 as usize));
         Some(
-            stream.apart.is_all_followed()
+            stream.tables.are_all_replicated()
                 && !stream.alterations.is_late
                 && dropped.all(|table| known.contains(&table.source.full_name())),
         )
@@ -253,7 +255,7 @@ impl Job {
             .followed
             .iter()
             .flat_map(|checkpoint| checkpoint.altered.keys());
-        let altered = altered.filter(|table| !self.skips_table(**table));
+        let altered = altered.filter(|table| !self.tables.is_skipped(**table));
         let tables: Vec<TableNo> = altered.copied().collect();
         for table in &tables {
             self.units.add_task(TaskKind::Index { table: *table });

@@ -248,7 +248,7 @@ impl Job {
                 .saturating_mul(members)
         };
         let sizes = totals.map(|(no, (table, totals))| (size(table, totals.bytes), no));
-        let is_replicated = |(_, no): &(u64, u32)| !self.skips_table(TableNo(*no));
+        let is_replicated = |(_, no): &(u64, u32)| !self.tables.is_skipped(TableNo(*no));
         let mut sizes: Vec<(u64, u32)> = sizes.filter(is_replicated).collect();
         sizes.sort_unstable_by(|left, right| right.cmp(left));
         sizes
@@ -290,7 +290,7 @@ impl Job {
     pub(super) fn add_cutover_verification(&mut self, were_compared: bool) {
         let (mut synced, mut others) = (self.final_sync_tables(), self.last_proofs(were_compared));
         // A table may have become unverified since the cutover began.
-        synced.extend(self.unverified_tables());
+        synced.extend(self.tables.unverified());
         others.retain(|table| !synced.contains(table));
         self.add_blocked_comparisons(synced.into_iter().chain(others));
     }

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use std::slice::from_ref;
 use std::sync::Arc;
 
-use crate::state::table::transition::ReloadEvent;
 use crate::state::{Applied, EventKind, Intent, Job, Phase, Rejected, State};
 use common::base::error_code::{Code, Failure};
 use common::base::glob_pattern::Pattern;
@@ -223,13 +222,13 @@ impl Job {
             .filter(|pattern| !spec.include.contains(pattern))
         {
             if self.planned_tables_matching(from_ref(pattern)).is_empty() {
-                self.record_reload_event(ReloadEvent::Withdrawn(pattern));
+                self.reloads.withdraw(pattern);
             }
         }
-        self.record_reload_event(ReloadEvent::Reselected(spec));
+        self.tables.new.retain(|name| spec.chooses(name));
         let added = self.added_patterns(spec);
         if self.planned_tables_matching(&added).is_empty() {
-            self.record_reload_event(ReloadEvent::Queued(added));
+            self.reloads.queue(added);
         }
         true
     }

@@ -159,7 +159,7 @@ impl Job {
     fn add_early_work(&mut self, table: TableNo) {
         let totals = &self.totals[table.0 as usize];
         let is_copied = totals.partitions > 0 && totals.committed == totals.partitions;
-        if !is_copied || self.skips_table(table) {
+        if !is_copied || self.tables.is_skipped(table) {
             return;
         }
         if self.builds_key_after_rows(table) {
@@ -355,7 +355,7 @@ impl Job {
             let is_parent = parents.contains(&at);
             let is_covered = hierarchy.parent(at).is_some() && self.spec.reload.is_none();
             let is_done = analyzed.contains(&table) && !is_parent;
-            if is_covered || is_done || self.skips_table(table) {
+            if is_covered || is_done || self.tables.is_skipped(table) {
                 continue;
             }
             if self.is_small_table(table) && !is_parent {

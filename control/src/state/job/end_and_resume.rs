@@ -1,7 +1,6 @@
 //! Ends a job by completion, failure or cancellation, and resumes a failed job.
 
 use super::run::{Outcome, Run, StopCause};
-use crate::state::table::transition::ReloadEvent;
 use crate::state::{Ending, EventKind, Intent, Job, Phase, Stage, State};
 use common::base::error_code::{Code, Failure};
 use common::base::id::{JobId, TableNo};
@@ -168,8 +167,7 @@ impl State {
         }
         job.withdraw_rewrite_approval();
         job.queue_remaining_reloads();
-        job.record_reload_event(ReloadEvent::Resumed);
-        job.reloads_failed = 0;
+        job.reloads.forget_failures();
         job.units.forget_all_failures();
         self.restart_stage(id, stage);
     }
@@ -178,7 +176,8 @@ impl State {
     pub(crate) fn restart_stage(&mut self, id: JobId, stage: Stage) {
         let job = self.existing_job(id);
         job.drop_tasks();
-        let applies_changes = !job.to_reload.is_empty() || job.is_resyncing() || job.needs_sync();
+        let applies_changes =
+            !job.reloads.queued.is_empty() || job.is_resyncing() || job.needs_sync();
         let stage = match stage {
             Stage::Planning => Stage::Checking,
             // Catch up first, so that any repairs are verified against the current source.

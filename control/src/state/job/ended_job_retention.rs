@@ -36,12 +36,7 @@ pub struct RetiredJob {
 
 impl RetiredJob {
     fn from_job(id: JobId, job: Job) -> RetiredJob {
-        let is_dropped = |no| {
-            job.apart
-                .aside
-                .get(&TableNo(no))
-                .is_some_and(|suspension| suspension.is_gone())
-        };
+        let is_dropped = |no| job.tables.state(TableNo(no)).is_gone();
         RetiredJob {
             id,
             submitted_at: job.submitted_at,

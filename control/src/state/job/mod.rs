@@ -32,12 +32,11 @@ use self::run::Run;
 use super::cdc::recovery_state::{Resync, SourceFailover, SyncQueue};
 use super::copy::snapshot_state::SnapshotState;
 use super::table::alterations::Alterations;
-use super::table::record::TableRecords;
-use super::{CutoverAttempt, Ending, Intent, Phase, Stage, Units};
+use super::{CutoverAttempt, Ending, Intent, Phase, Reloads, Stage, Tables, Units};
 use crate::record::{SharedMap, SharedVec, record_fields};
 use common::base::error_code::{Code, Failure};
 use common::base::id::{JobId, JobUid, Millis, TableNo, WorkerId};
-use common::cdc::{Checkpoint, StartPosition, UnreplicatedTables};
+use common::cdc::{Checkpoint, StartPosition};
 use common::cutover::Side;
 use common::plan::Plan;
 use common::row::digest::Digest;
@@ -143,8 +142,10 @@ pub struct Job {
     pub(crate) resync: Option<Box<Resync>>,
     #[serde(default, skip_serializing_if = "SyncQueue::is_unused")]
     pub(crate) sync_queue: Box<SyncQueue>,
-    #[serde(default, skip_serializing_if = "TableRecords::is_empty")]
-    pub(crate) tables: TableRecords,
+    #[serde(default, skip_serializing_if = "Tables::is_unused")]
+    pub tables: Tables,
+    #[serde(default, skip_serializing_if = "Reloads::is_unused")]
+    pub reloads: Reloads,
     #[serde(default, skip_serializing_if = "Alterations::is_unused")]
     pub(crate) alterations: Box<Alterations>,
     #[serde(default, skip_serializing_if = "RewritePlan::is_unused")]
@@ -152,19 +153,6 @@ pub struct Job {
     /// Whether the user has requested completion of a live job.
     #[serde(default)]
     pub complete: bool,
-    /// The tables that are not replicated, as reported by the last CDC task. The next task skips
-    /// them.
-    #[serde(default, skip_serializing_if = "UnreplicatedTables::is_empty")]
-    pub apart: UnreplicatedTables,
-    /// Patterns of the tables to reload once no other reload is running.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub(crate) to_reload: BTreeSet<String>,
-    /// Tables whose last reload failed permanently, with the failure.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub not_reloaded: BTreeMap<String, Failure>,
-    /// Number of reloads that have failed since the last successful one.
-    #[serde(default)]
-    pub(crate) reloads_failed: u32,
     /// The active side, to which applications write.
     #[serde(default, skip_serializing_if = "Side::is_source")]
     pub authority: Side,
@@ -179,10 +167,10 @@ pub struct Job {
     pub left: Vec<String>,
     /// Whether replication is on hold until a cutover starts or resumes it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) waits: bool,
+    pub(crate) is_on_hold: bool,
     /// Whether the CDC task must write a checkpoint as soon as it is idle.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) closely: bool,
+    pub(crate) checkpoints_when_idle: bool,
     pub totals: SharedVec<TableTotals>,
     /// The result for each table of a verification or repair job.
     #[serde(default, skip_serializing_if = "SharedVec::is_empty")]
@@ -216,9 +204,6 @@ pub struct Job {
     /// The omissions that were found after planning, by the task that found them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) late_items: BTreeMap<String, Vec<Item>>,
-    /// Tables that the job has dropped on the target because they were dropped on the source.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub dropped: BTreeSet<TableNo>,
     /// Tables that have not changed since before the copy, according to the source's write
     /// counters.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
@@ -328,20 +313,17 @@ impl Job {
             changed_hosts: ChangedHosts::default(),
             resync: None,
             sync_queue: Box::default(),
-            tables: TableRecords::default(),
+            tables: Tables::default(),
+            reloads: Reloads::default(),
             rewrite: RewritePlan::default(),
             complete: false,
-            apart: UnreplicatedTables::default(),
-            to_reload: BTreeSet::new(),
-            not_reloaded: BTreeMap::new(),
-            reloads_failed: 0,
             alterations: Box::default(),
             authority: Side::Source,
             cutover: None,
             stream: None,
             left: Vec::new(),
-            waits: false,
-            closely: false,
+            is_on_hold: false,
+            checkpoints_when_idle: false,
             totals: SharedVec::default(),
             verdicts: SharedVec::default(),
             comparison_splits: BTreeMap::new(),
@@ -354,7 +336,6 @@ impl Job {
             servers: None,
             dropped_foreign_keys: Vec::new(),
             late_items: BTreeMap::new(),
-            dropped: BTreeSet::new(),
             unmoved: BTreeSet::new(),
             throttled: None,
             notified: BTreeMap::new(),

@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::record::record_fields;
-use crate::state::table::record::SyncEvent;
 use crate::state::{Job, Phase};
 use common::base::error_code::Failure;
 use common::base::id::TableNo;
@@ -33,13 +32,15 @@ pub(crate) struct RewritePlan {
     pub has_adopted: bool,
     /// The compared parts that await the second pass, by lane.
     differing: BTreeMap<u32, (TableNo, PlannedChanges)>,
+    /// The totals of the compared parts that need no second pass.
+    pub equal: BTreeMap<TableNo, PlannedChanges>,
     /// Where the workers have saved rows, in this or an earlier resync.
     notes: BTreeSet<String>,
 }
 
 record_fields!(RewritePlan {
     whole: is_automatic, is_approved, has_adopted, notes;
-    nested: differing;
+    nested: differing, equal;
 });
 
 impl RewritePlan {
@@ -65,7 +66,6 @@ impl RewritePlan {
 impl Job {
     /// Forgets the first pass.
     pub(crate) fn restart_rewrite(&mut self) {
-        self.tables.record_all(SyncEvent::ComparisonDiscarded);
         self.rewrite = RewritePlan {
             has_adopted: self.rewrite.has_adopted,
             notes: std::mem::take(&mut self.rewrite.notes),
@@ -100,8 +100,11 @@ impl Job {
             return None;
         }
         if let Some(found) = &findings.compared {
-            self.tables
-                .record(table, SyncEvent::Compared(changes(found)));
+            self.rewrite
+                .equal
+                .entry(table)
+                .or_default()
+                .merge(changes(found));
         }
         self.rewrite.differing.remove(&part);
         Some(result)
@@ -119,7 +122,7 @@ impl Job {
         if !is_due {
             return Ok(false);
         }
-        let mut totals: BTreeMap<_, _> = self.tables.having(|it| it.equal_parts).collect();
+        let mut totals = rewrite.equal.clone();
         for (table, changes) in rewrite.differing.values() {
             totals.entry(*table).or_default().merge(*changes);
         }
@@ -147,7 +150,7 @@ impl Job {
 
     fn limits_deletions(&self, table: TableNo) -> bool {
         let cause = self.sync_cause(table);
-        !self.skips_table(table)
+        !self.tables.is_skipped(table)
             && match cause {
                 // The rows of a table that is not replicated may all have changed since its copy.
                 Some(StaleCause::LostPosition) if !self.spec.adopt || self.rewrite.has_adopted => {
@@ -213,3 +216,5 @@ impl Job {
         notes
     }
 }
+
+impl crate::record::Record for PlannedChanges {}

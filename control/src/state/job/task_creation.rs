@@ -15,7 +15,7 @@ impl Job {
     /// Adds a task for each table except suspended ones, whose target rows are not consistent.
     pub(crate) fn add_for_tables(&mut self, kind: impl Fn(TableNo) -> TaskKind) {
         for table in (0..self.totals.len() as u32).map(TableNo) {
-            if !self.skips_table(table) {
+            if !self.tables.is_skipped(table) {
                 self.units.add_task(kind(table));
             }
         }
@@ -213,7 +213,7 @@ impl Job {
         // tables.
         let later = self.spec.reload.is_some() && plan.target.engine.facts().keys.are_checked;
         let archived = plan.target.archive.is_some();
-        if archived || self.spec.has_rows() || later || !self.apart.aside.is_empty() {
+        if archived || self.spec.has_rows() || later || self.tables.has_skipped() {
             return false;
         }
         let (postponed, mut any) = (plan.tables_with_postponed_keys(), false);

@@ -1,6 +1,6 @@
 //! Applies the result of a finished task to its job.
 
-use crate::state::table::transition::TableEvent;
+use crate::state::table::state::TableEvent;
 use crate::state::{CopyConsistency, Job, Rejected};
 use common::base::error_code::{Code, Failure};
 use common::base::id::{PartitionNo, TableNo};
@@ -73,7 +73,7 @@ impl Job {
                 self.record_constraint_scan(tables)
             }
             (TaskKind::Drop { table }, TaskResult::Done) => {
-                self.record_table_event(*table, TableEvent::DroppedOnTarget)
+                self.tables.record(*table, TableEvent::DroppedOnTarget)
             }
             (kind, result) => return self.apply_phase_result(kind, result),
         }
@@ -163,7 +163,7 @@ impl Job {
     }
 
     fn record_table_swap(&mut self, checkpoint: &common::cdc::Checkpoint) {
-        self.reloads_failed = 0;
+        self.reloads.failures_in_a_row = 0;
         self.reset_ported_objects();
         let dropped = checkpoint
             .joining

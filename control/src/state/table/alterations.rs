@@ -43,10 +43,6 @@ pub(crate) struct Alterations {
     pub former_names: BTreeMap<TableNo, String>,
     /// Whether a table was altered since the running cutover began to install its write blocks.
     pub is_late: bool,
-    /// A hash of the definitions that the last failed reload had planned.
-    pub failed_definitions: u64,
-    /// Whether a new table has vanished since the last reload began, which explains its failure.
-    pub has_vanished_table: bool,
     /// The dropped tables whose copies reverse replication excludes until they change.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub retained_tables: Vec<RetainedTable>,

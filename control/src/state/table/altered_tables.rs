@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::record::SyncEvent;
+use super::state::TableEvent;
 use crate::state::{Job, TableTotals};
 use common::base::id::TableNo;
 use common::plan::TablePlan;
@@ -66,7 +66,7 @@ impl Job {
         };
         let on_target = TableDifference::by_name(plan.target.engine, &known.target, &table.target);
         if on_target.changes.iter().any(redefines) {
-            self.tables.record(no, SyncEvent::Redefined);
+            self.tables.record(no, TableEvent::Redefined);
         }
         let on_source = TableDifference::by_name(plan.source.engine, &known.source, &table.source);
         if on_source.action() == ChangeAction::Ignore {
@@ -74,12 +74,13 @@ impl Job {
         }
         // The syncs of a series of deployments each have a new cause.
         self.sync_queue.in_a_row = 0;
-        self.tables.record(no, SyncEvent::Altered);
+        self.tables.record(no, TableEvent::Altered);
         let alterations = &mut *self.alterations;
         let stored = self.followed.as_ref().and_then(|it| it.altered.get(&no));
         let is_reloaded = stored.is_some_and(|it| it.split == TableSplit::Elsewhere);
         alterations.counts.altered += u64::from(!is_reloaded);
-        alterations.is_late |= self.closely && on_source.changes.iter().any(redefines);
+        alterations.is_late |=
+            self.checkpoints_when_idle && on_source.changes.iter().any(redefines);
         if self.spec.reverse.is_some() && known.source.place() != table.source.place() {
             let name = known.source.full_name();
             alterations.former_names.entry(no).or_insert(name);

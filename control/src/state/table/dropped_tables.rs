@@ -19,12 +19,10 @@ impl Job {
             return BTreeSet::new();
         }
         let excluded = self.excluded();
-        let dropped = self.apart.aside.iter().filter(|(_, table)| table.is_gone());
-        dropped
-            .map(|(no, _)| *no)
-            .filter(|no| {
-                !self.is_replaced(*no) && !self.dropped.contains(no) && !excluded.contains_key(no)
-            })
+        self.tables
+            .gone()
+            .filter(|no| !self.tables.is_dropped_on_target(*no))
+            .filter(|no| !self.is_replaced(*no) && !excluded.contains_key(no))
             .collect()
     }
 
@@ -38,10 +36,8 @@ impl Job {
             return false;
         };
         let (names, folds) = (&plan.target.engine.facts().names, plan.target.folds_names);
-        let is_dropped =
-            |no: &TableNo| { self.apart.aside.get(no) }.is_some_and(|entry| entry.is_gone());
         let numbered = (0u32..).map(TableNo).zip(&plan.tables);
-        let mut existing = numbered.filter(|(no, _)| !is_dropped(no));
+        let mut existing = numbered.filter(|(no, _)| !self.tables.state(*no).is_gone());
         existing.any(|(_, TablePlan { target, .. })| {
             target.schema == old.schema && names.alike_tables(&target.name, &old.name, folds)
         })

@@ -13,7 +13,7 @@ impl Job {
     /// Returns the tables that `select` chooses from the plan, except dropped and suspended ones.
     fn present_tables(&self, select: fn(&Plan) -> BTreeSet<TableNo>) -> BTreeSet<TableNo> {
         let mut tables = self.plan.as_deref().map(select).unwrap_or_default();
-        tables.retain(|table| !self.skips_table(*table));
+        tables.retain(|table| !self.tables.is_skipped(*table));
         tables
     }
 

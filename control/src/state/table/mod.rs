@@ -1,31 +1,32 @@
 //! The lifecycle of a table, and the sync that makes a target table match the source again.
 //!
-//! [`TableState`] is computed here and nowhere else. Its inputs are the table's suspension in the
-//! checkpoint and the table's record.
+//! `state.rs` has the stored state of a table and its transitions. This file derives the [`TablePhase`]
+//! that users see from that state and the progress of the job.
 
 pub(super) mod alterations;
 mod altered_tables;
 mod dropped_tables;
 mod final_sync;
-pub(super) mod record;
+pub(super) mod reloads;
 pub(super) mod resync;
 mod stale_causes;
+pub(super) mod state;
 mod suspended_tables;
 mod sync;
 mod sync_parts;
 mod sync_queue;
-pub(super) mod transition;
+pub(super) mod tables;
 mod unfit_values;
 mod unverified_tables;
 
+use self::state::{GoneReason, TableState};
 use crate::state::{Job, Phase, State};
 use common::base::id::{JobId, TableNo};
 use common::cdc::StaleCause;
-use common::cdc::SuspensionKind;
 
-/// The state of one table of a migration.
+/// What users see of one table of a migration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TableState {
+pub enum TablePhase {
     Copying,
     /// The rows are copied, and the changes made meanwhile are not all applied.
     CatchingUp,
@@ -51,22 +52,22 @@ pub enum TableState {
     Unverified,
 }
 
-impl TableState {
+impl TablePhase {
     pub fn name(self) -> &'static str {
         match self {
-            TableState::Copying => "copying",
-            TableState::CatchingUp => "catching_up",
-            TableState::Streaming => "streaming",
-            TableState::Stale(_) => "stale",
-            TableState::Syncing(_) => "syncing",
-            TableState::Suspended => "suspended",
-            TableState::Reloading => "reloading",
-            TableState::New => "new",
-            TableState::Deferred => "deferred",
-            TableState::Copied => "copied",
-            TableState::Dropped => "dropped",
-            TableState::Excluded => "excluded",
-            TableState::Unverified => "unverified",
+            TablePhase::Copying => "copying",
+            TablePhase::CatchingUp => "catching_up",
+            TablePhase::Streaming => "streaming",
+            TablePhase::Stale(_) => "stale",
+            TablePhase::Syncing(_) => "syncing",
+            TablePhase::Suspended => "suspended",
+            TablePhase::Reloading => "reloading",
+            TablePhase::New => "new",
+            TablePhase::Deferred => "deferred",
+            TablePhase::Copied => "copied",
+            TablePhase::Dropped => "dropped",
+            TablePhase::Excluded => "excluded",
+            TablePhase::Unverified => "unverified",
         }
     }
 
@@ -86,7 +87,7 @@ pub struct TableStatus {
     pub no: Option<TableNo>,
     /// The full name of the source table.
     pub name: String,
-    pub state: TableState,
+    pub state: TablePhase,
     /// Why the table is not replicated, or why its last reload failed.
     pub reason: Option<String>,
 }
@@ -105,41 +106,51 @@ impl State {
         if let Some(reload) = reload.filter(|it| reloaded.is_empty() && it.ending().is_none()) {
             reloaded.extend(reload.spec.include.iter().cloned());
         }
-        let mut new = &job.apart.newcomers | &reloaded;
-        let status = |no: Option<TableNo>, name: String, state: TableState| {
-            let is_gone = matches!(state, TableState::Dropped | TableState::Excluded);
+        let mut new = &job.tables.new | &reloaded;
+        let status = |no: Option<TableNo>, name: String, state: TablePhase| {
+            let is_gone = matches!(state, TablePhase::Dropped | TablePhase::Excluded);
             let is_reloading = !is_gone && reloaded.contains(&name);
-            let suspension = no.and_then(|no| job.apart.aside.get(&no));
-            let failed = job.not_reloaded.get(&name).map(|it| &it.what);
+            let suspended = no.and_then(|no| job.tables.state(no).why());
+            let failed = job.reloads.failed.get(&name).map(|why| why.what.as_str());
             TableStatus {
                 no,
                 state: if is_reloading {
-                    TableState::Reloading
+                    TablePhase::Reloading
                 } else {
                     state
                 },
-                reason: failed.or(suspension.map(|it| &it.why)).cloned(),
+                reason: failed.or(suspended).map(str::to_owned),
                 name,
             }
         };
         let (mut all, synced_last) = (Vec::new(), job.final_sync_tables());
+        let requested = job.requested_tables();
         let planned = job.plan.iter().flat_map(|plan| &plan.tables);
         for (no, table) in (0u32..).map(TableNo).zip(planned) {
             let name = table.source.full_name();
-            let state = match job.table_state(no) {
+            let state = match job.table_phase(no) {
+                TablePhase::CatchingUp
+                | TablePhase::Streaming
+                | TablePhase::Deferred
+                | TablePhase::Copied
+                | TablePhase::Unverified
+                    if requested.contains(&no) =>
+                {
+                    TablePhase::Stale(StaleCause::Requested)
+                }
                 // The log lacks some cascades to this table.
-                TableState::Streaming if synced_last.contains(&no) => TableState::Deferred,
+                TablePhase::Streaming if synced_last.contains(&no) => TablePhase::Deferred,
                 state => state,
             };
             // A dropped table may have been created again.
-            if state != TableState::Dropped {
+            if state != TablePhase::Dropped {
                 new.remove(&name);
             }
             all.push(status(Some(no), name, state));
         }
         all.extend(
             new.into_iter()
-                .map(|name| status(None, name, TableState::New)),
+                .map(|name| status(None, name, TablePhase::New)),
         );
         all
     }
@@ -166,48 +177,39 @@ impl State {
 }
 
 impl Job {
-    /// Returns the state of a planned table. A reload is another job, so only
+    /// Returns the phase of a planned table. A reload is another job, so only
     /// [`State::table_states`] shows it.
-    pub(crate) fn table_state(&self, table: TableNo) -> TableState {
+    pub(crate) fn table_phase(&self, table: TableNo) -> TablePhase {
         let (Some(plan), Some(totals)) = (&self.plan, self.totals.get(table.0 as usize)) else {
-            return TableState::Copying;
+            return TablePhase::Copying;
         };
-        if let Some(suspension) = self.apart.aside.get(&table) {
-            return match suspension.kind {
-                SuspensionKind::Stale(cause) if self.can_sync(table) => TableState::Stale(cause),
-                SuspensionKind::Excluded => TableState::Excluded,
-                SuspensionKind::Dropped | SuspensionKind::TracedDrop => TableState::Dropped,
-                _ => TableState::Suspended,
-            };
+        match self.tables.state(table) {
+            TableState::Replicated | TableState::Syncing(_) => {}
+            TableState::Stale(stale) if self.can_sync(table) => {
+                return TablePhase::Stale(stale.cause);
+            }
+            TableState::Gone { reason, .. } if *reason == GoneReason::Excluded => {
+                return TablePhase::Excluded;
+            }
+            TableState::Gone { .. } => return TablePhase::Dropped,
+            _ => return TablePhase::Suspended,
         }
         let phase = self.effective_phase();
         if phase < Phase::Copying || totals.committed < totals.partitions {
-            TableState::Copying
+            TablePhase::Copying
         } else if let Some(cause) = self.sync_cause(table) {
-            TableState::Syncing(cause)
-        } else if let Some(cause) = self.tables.get(table).queued {
-            TableState::Stale(cause)
+            TablePhase::Syncing(cause)
         } else if !self.is_followed() || phase.is_ended() || phase == Phase::CutOver {
-            TableState::Copied
+            TablePhase::Copied
         } else if plan.is_deferred(table) {
-            TableState::Deferred
+            TablePhase::Deferred
         } else if phase < Phase::Following {
-            TableState::CatchingUp
-        } else if self.tables.get(table).unverified_after.is_some() {
-            TableState::Unverified
+            TablePhase::CatchingUp
+        } else if self.tables.history(table).unverified_after.is_some() {
+            TablePhase::Unverified
         } else {
-            TableState::Streaming
+            TablePhase::Streaming
         }
-    }
-
-    /// Returns whether the job's work omits the table, because it is stale, suspended, dropped or
-    /// excluded.
-    pub(crate) fn skips_table(&self, table: TableNo) -> bool {
-        self.apart.aside.contains_key(&table)
-    }
-
-    pub(crate) fn skipped_tables(&self) -> impl Iterator<Item = TableNo> + '_ {
-        self.apart.aside.keys().copied()
     }
 
     pub(crate) fn may_rebuild(&self, table: TableNo) -> bool {

@@ -3,8 +3,6 @@
 
 use std::collections::BTreeMap;
 
-use super::record::SyncEvent;
-use super::transition::ReloadEvent;
 use crate::state::cdc::recovery_state::{Resync, ResyncStep};
 use crate::state::{Applied, EventKind, Intent, Job, Phase, Rejected, State};
 use common::base::error_code::{Code, Failure};
@@ -70,9 +68,9 @@ impl State {
             _ => job.spec.overrides.merge(overrides),
         }
         // Repeat the reloads that the safeguards of an earlier resync have stopped.
-        let stopped = job.not_reloaded.iter().filter(|(_, it)| is_safeguard(it));
+        let stopped = job.reloads.failed.iter().filter(|(_, it)| is_safeguard(it));
         let patterns = stopped.map(|(table, _)| exact_pattern(table)).collect();
-        job.record_reload_event(ReloadEvent::Queued(patterns));
+        job.reloads.queue(patterns);
         job.revision += 1;
         Ok(applied)
     }
@@ -114,7 +112,6 @@ impl State {
         let job = self.existing_job(id);
         job.begin_sync(SyncMode::NewPosition, BTreeMap::new());
         job.rewrite.is_automatic = failure.is_some();
-        job.tables.record_all(SyncEvent::Replaced);
         job.spec.overrides = RewriteOverrides::default();
         job.failover.abandon();
         self.invalidate_verifications(id);
@@ -213,7 +210,7 @@ impl Job {
 
     pub(crate) fn add_resync_start(&mut self) {
         self.add_resync_task(ResyncTask::Start {
-            apart: self.apart.clone(),
+            apart: self.tables.unreplicated(),
             abandoned_lanes: self.abandoned_lanes(),
         });
     }

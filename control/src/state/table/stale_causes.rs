@@ -4,9 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::TableState;
-use super::record::SyncEvent;
-use super::transition::{ReloadEvent, TableEvent};
+use super::TablePhase;
+use super::state::TableEvent;
 use crate::state::{Intent, Job, Phase, Stage, State, Task};
 use common::base::error_code::{Code, Failure};
 use common::base::id::{JobId, TableNo};
@@ -46,7 +45,7 @@ impl State {
             job.intent = Intent::Run;
             self.resume(id);
         } else {
-            job.record_reload_event(ReloadEvent::Queued(rest));
+            job.reloads.queue(rest);
         }
         true
     }
@@ -72,6 +71,17 @@ impl State {
 }
 
 impl Job {
+    /// Suspends a table until the job has synced it. Returns false, and changes nothing, if the job
+    /// cannot do that by itself.
+    pub(crate) fn mark_stale(&mut self, table: TableNo, cause: StaleCause, detail: &str) -> bool {
+        let is_possible = self.can_sync(table);
+        if is_possible {
+            self.tables
+                .record(table, TableEvent::BecameStale(cause, detail));
+        }
+        is_possible
+    }
+
     /// Marks as stale the tables matching `patterns` that are better synced than swapped after a
     /// failure with `code`. Returns the patterns that remain to be reloaded, unless it marked none.
     pub(super) fn sync_instead_of_reload(
@@ -92,11 +102,7 @@ impl Job {
         let matched = names.len();
         for (no, table) in (0u32..).map(TableNo).zip(&plan.tables) {
             let name = table.source.full_name();
-            let is_unaltered = self
-                .apart
-                .aside
-                .get(&no)
-                .is_none_or(|it| it.stale_cause().is_some());
+            let is_unaltered = !self.tables.state(no).is_beyond_sync();
             // Other failures may need a new definition, and the swap then looks for foreign rows.
             let may_be_shared =
                 table.has_filter() && matches!(code, None | Some(Code::Differences));
@@ -113,7 +119,7 @@ impl Job {
             return None;
         }
         let ((mut rest, _), is_chosen) = (self.split_added(patterns), spec.chooser());
-        let new = self.apart.newcomers.iter().filter(|name| is_chosen(name));
+        let new = self.tables.new.iter().filter(|name| is_chosen(name));
         rest.extend(names.iter().chain(new).map(|name| exact_pattern(name)));
         Some(rest)
     }
@@ -121,8 +127,7 @@ impl Job {
     /// Leaves a table that the source has altered during its copy or sync to the next sync. The replay
     /// that precedes that sync alters the target. Returns false if the table needs a reload instead.
     pub(crate) fn alter_before_sync(&mut self, table: TableNo, why: &str) -> bool {
-        let record = self.tables.get(table);
-        if record.is_postponed {
+        if self.tables.state(table).is_postponed() {
             // Another part of the table has failed first.
             return true;
         }
@@ -135,26 +140,27 @@ impl Job {
                     mode == SyncMode::KeptPosition
                 });
         let cause = StaleCause::SchemaChange.added_to(self.sync_cause(table));
-        let is_stale = applies && !record.awaits_alteration && self.mark_stale(table, cause, why);
+        let is_repeated = self.tables.history(table).awaits_alteration;
+        let is_stale = applies && !is_repeated && self.mark_stale(table, cause, why);
         if is_stale && self.is_resyncing() {
-            self.tables.record(table, SyncEvent::Postponed);
+            self.tables.record(table, TableEvent::Postponed);
         }
         is_stale
     }
 
     /// Handles the tables of a sync that its `Hold` step has not resumed, because they were altered.
-    pub(super) fn postpone_altered_tables(&mut self) {
-        let is_covered = |no: &TableNo| {
-            self.skips_table(*no)
-                && self
-                    .sync_cause(*no)
-                    .is_some_and(|it| it != StaleCause::Requested)
-        };
-        let altered = Vec::from_iter(self.stale_tables().map(|(no, _)| no).filter(is_covered));
+    /// `covered` has the tables with which the step began.
+    pub(super) fn postpone_altered_tables(&mut self, covered: &BTreeMap<TableNo, StaleCause>) {
+        let mut altered = Vec::from_iter(self.stale_tables().map(|(no, _)| no));
+        altered.retain(|no| {
+            covered
+                .get(no)
+                .is_some_and(|cause| *cause != StaleCause::Requested)
+        });
         for table in altered {
             let why = "the table was altered or dropped while it was stale";
             if !self.alter_before_sync(table, why) {
-                self.record_table_event(table, TableEvent::Failed(why));
+                self.tables.record(table, TableEvent::Failed(why));
             }
         }
     }
@@ -174,12 +180,11 @@ impl Job {
     }
 
     /// Falls back to a swap for the tables whose reload in place has found them altered.
-    pub(super) fn reload_altered_mismatches(&mut self) {
-        let altered = self.apart.aside.keys().copied().filter(|no| {
-            self.sync_cause(*no) == Some(StaleCause::Mismatch)
-                && self.table_state(*no) == TableState::Suspended
+    pub(super) fn reload_altered_mismatches(&mut self, covered: &BTreeMap<TableNo, StaleCause>) {
+        let altered = covered.iter().filter(|(no, cause)| {
+            **cause == StaleCause::Mismatch && self.table_phase(**no) == TablePhase::Suspended
         });
-        let altered = BTreeSet::from_iter(altered);
+        let altered = BTreeSet::from_iter(altered.map(|(no, _)| *no));
         self.reload_outdated_tables(&altered);
     }
 
@@ -223,11 +228,10 @@ impl Job {
 
     fn reported_stale(&self, cause: StaleCause) -> BTreeSet<TableNo> {
         let stale = self
-            .apart
-            .aside
-            .iter()
-            .filter(|(_, it)| it.stale_cause() == Some(cause));
-        stale.map(|(no, _)| *no).collect()
+            .tables
+            .stale()
+            .filter(|(_, stale)| stale.cause == cause);
+        stale.map(|(no, _)| no).collect()
     }
 
     /// Records in the plan what CDC has found out about cascades, so that one sync suffices.

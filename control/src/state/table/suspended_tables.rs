@@ -3,13 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::transition::{ReloadEvent, TableEvent};
-use super::{TableState, TableStatus};
+use super::state::TableEvent;
+use super::{TablePhase, TableStatus};
 use crate::state::{Job, Phase};
 use common::base::error_code::{Code, Failure};
 use common::base::id::TableNo;
 use common::base::remedy::{Action, Remedy, RunMode, StepKind};
-use common::cdc::TableSuspension;
 use common::cdc::foreign_key_cascade::MissedCascades;
 use common::plan::TablePlan;
 use common::plan::naming::shell_word;
@@ -42,9 +41,9 @@ impl Job {
     /// Suspends the tables that match `patterns`, and schedules their reload.
     pub(crate) fn queue_reload(&mut self, patterns: Vec<String>, why: &str) {
         for (no, _) in self.tables_matching(&patterns) {
-            self.record_table_event(no, TableEvent::ReloadQueued(why));
+            self.tables.record(no, TableEvent::ReloadQueued(why));
         }
-        self.record_reload_event(ReloadEvent::Queued(patterns));
+        self.reloads.queue(patterns);
     }
 
     /// Returns the source names of the tables that a reload of this job copies, as far as they are
@@ -59,7 +58,7 @@ impl Job {
         }
         let planned = self.tables_matching(&reload.spec.include);
         let is_chosen = reload.spec.chooser();
-        let new = self.apart.newcomers.iter().filter(|name| is_chosen(name));
+        let new = self.tables.new.iter().filter(|name| is_chosen(name));
         planned
             .into_iter()
             .map(|(_, name)| name)
@@ -88,20 +87,19 @@ impl Job {
         let suspended = self
             .suspended_tables()
             .map(|(table, _)| table.source.full_name());
-        let pending = suspended.chain(self.apart.newcomers.iter().cloned());
+        let pending = suspended.chain(self.tables.new.iter().cloned());
         let pending: Vec<String> = pending
-            .filter(|name| !self.not_reloaded.contains_key(name))
+            .filter(|name| !self.reloads.failed.contains_key(name))
             .map(|name| exact_pattern(&name))
             .collect();
-        self.record_reload_event(ReloadEvent::Queued(pending));
+        self.reloads.queue(pending);
     }
 
     /// Returns the command that retries a failed reload. `key` is a table name, or the user's
     /// pattern if planning failed.
     pub(crate) fn retry_reload_action(&self, key: &str) -> Action {
         let mut tables = self.plan.iter().flat_map(|plan| &plan.tables);
-        if self.apart.newcomers.contains(key) || tables.any(|table| table.source.full_name() == key)
-        {
+        if self.tables.new.contains(key) || tables.any(|table| table.source.full_name() == key) {
             self.spec
                 .reload_action(&self.with_suspended_parents(key).join(","))
         } else {
@@ -132,22 +130,22 @@ impl Job {
             .suspended_tables()
             .map(|(table, _)| exact_pattern(&table.source.full_name()));
         let new_tables = self
-            .not_reloaded
+            .reloads
+            .failed
             .keys()
-            .filter(|name| self.apart.newcomers.contains(*name));
+            .filter(|name| self.tables.new.contains(*name));
         let patterns = left
             .chain(new_tables.map(|name| exact_pattern(name)))
             .collect();
-        self.record_reload_event(ReloadEvent::Queued(patterns));
+        self.reloads.queue(patterns);
     }
 
     /// Returns the suspended tables that only a reload can resume.
-    fn suspended_tables(&self) -> impl Iterator<Item = (&TablePlan, &TableSuspension)> {
-        let known = &self.apart.aside;
-        let tables = { self.plan.iter() }.flat_map(|plan| (0u32..).map(TableNo).zip(&plan.tables));
-        tables.filter_map(move |(no, table)| {
-            let suspension = known.get(&no)?;
-            (self.table_state(no) == TableState::Suspended).then_some((table, suspension))
+    fn suspended_tables(&self) -> impl Iterator<Item = (&TablePlan, &str)> {
+        self.tables.skipped().filter_map(|no| {
+            let table = self.plan.as_ref()?.tables.get(no.0 as usize)?;
+            let why = self.tables.state(no).why()?;
+            (self.table_phase(no) == TablePhase::Suspended).then_some((table, why))
         })
     }
 
@@ -157,7 +155,7 @@ impl Job {
         let found = BTreeSet::from_iter(found);
         for (no, name) in self.tables_matching(patterns) {
             if !found.contains(&name) {
-                self.record_table_event(no, TableEvent::NotFound);
+                self.tables.record(no, TableEvent::NotFound);
             }
         }
     }
@@ -167,10 +165,13 @@ impl Job {
     pub(crate) fn release_excluded_tables(&mut self) {
         self.record_excluded_parents();
         for (no, name) in self.excluded() {
-            self.record_table_event(no, TableEvent::Excluded);
-            self.record_reload_event(ReloadEvent::Withdrawn(&exact_pattern(&name)));
+            self.tables.record(no, TableEvent::Excluded);
+            self.reloads.withdraw(&exact_pattern(&name));
         }
-        self.record_reload_event(ReloadEvent::Excluded);
+        self.tables.new.retain(|name| !self.spec.excludes(name));
+        self.reloads
+            .failed
+            .retain(|name, _| !self.spec.excludes(name));
     }
 
     /// Returns the planned tables that were excluded later, directly or through their partitioned
@@ -273,26 +274,26 @@ impl Job {
 
     /// Returns the names of the planned tables that no longer exist on the source.
     pub(crate) fn tables_dropped_on_source(&self) -> BTreeSet<String> {
-        let dropped = { self.apart.aside.iter() }.filter(|(_, suspension)| suspension.is_gone());
-        let named = dropped.filter_map(|(no, _)| self.plan.as_ref()?.tables.get(no.0 as usize));
+        let plans = |no: TableNo| self.plan.as_ref()?.tables.get(no.0 as usize);
+        let named = self.tables.gone().filter_map(plans);
         named.map(|table| table.source.full_name()).collect()
     }
 
     /// Returns the failure that prevents completion while tables that should be replicated are not.
     pub(crate) fn unreplicated_tables_failure(&self) -> Option<Failure> {
         let mut left: Vec<(String, String)> = { self.suspended_tables() }
-            .map(|(table, suspension)| (table.source.full_name(), suspension.why.clone()))
+            .map(|(table, why)| (table.source.full_name(), why.to_owned()))
             .collect();
         let recreated = self.tables_dropped_on_source().into_iter();
-        let recreated = recreated.filter(|name| self.apart.newcomers.contains(name));
+        let recreated = recreated.filter(|name| self.tables.new.contains(name));
         left.extend(recreated.map(|name| (name, "the table was dropped and recreated".to_owned())));
-        for (name, failure) in &self.not_reloaded {
+        for (name, failure) in &self.reloads.failed {
             match left.iter_mut().find(|(known, _)| known == name) {
                 Some((_, why)) => why.clone_from(&failure.what),
                 // The final verification reports the table, unless it has been copied by other
                 // means.
                 None if self.is_verifiable() => {}
-                None if self.apart.newcomers.contains(name) => {
+                None if self.tables.new.contains(name) => {
                     left.push((name.clone(), failure.what.clone()));
                 }
                 // The old copy still exists and is being replicated.
@@ -301,14 +302,14 @@ impl Job {
         }
         let (first, _) = left
             .iter()
-            .min_by_key(|(name, _)| !self.has_failed_reload(name))?
+            .min_by_key(|(name, _)| !self.reloads.has_caused_failure(name))?
             .clone();
         let messages: Vec<String> = { left.iter() }
             .map(|(name, why)| format!("table {name} is out of sync with the source: {why}"))
             .collect();
         let what = format!("{} (all other tables are replicated)", messages.join("; "));
         let mut failure = Failure::new(Code::SchemaDrift, what);
-        failure.add_remedies(match self.not_reloaded.get(&first) {
+        failure.add_remedies(match self.reloads.failed.get(&first) {
             Some(why) => self.failed_reload_remedies(&first, why),
             None => vec![Remedy::from(self.spec.reload_action(&first)).for_tables(&first)],
         });
@@ -319,10 +320,13 @@ impl Job {
     /// could not be copied.
     pub(crate) fn with_reload_error(&self, mut failure: Failure, missed: &[&str]) -> Failure {
         let failed = self
-            .not_reloaded
+            .reloads
+            .failed
             .iter()
             .filter(|(table, _)| missed.contains(&table.as_str()));
-        if let Some((table, why)) = failed.min_by_key(|(table, _)| !self.has_failed_reload(table)) {
+        if let Some((table, why)) =
+            failed.min_by_key(|(table, _)| !self.reloads.has_caused_failure(table))
+        {
             failure
                 .what
                 .push_str(&format!("; {table} could not be copied: {}", why.what));
@@ -335,15 +339,18 @@ impl Job {
     pub(crate) fn unsynced_table_remedies(&self, tables: &[TableStatus]) -> Vec<Remedy> {
         let names = tables
             .iter()
-            .filter(|table| matches!(table.state, TableState::New | TableState::Suspended))
+            .filter(|table| matches!(table.state, TablePhase::New | TablePhase::Suspended))
             .map(|table| table.name.as_str());
         let failed = names
             .clone()
-            .filter_map(|name| Some((name, self.not_reloaded.get(name)?)));
-        if let Some((name, why)) = failed.min_by_key(|(name, _)| !self.has_failed_reload(name)) {
+            .filter_map(|name| Some((name, self.reloads.failed.get(name)?)));
+        if let Some((name, why)) =
+            failed.min_by_key(|(name, _)| !self.reloads.has_caused_failure(name))
+        {
             // One table fails all that were reloaded with it.
             let failed_alike = |other: &&str| {
-                self.not_reloaded
+                self.reloads
+                    .failed
                     .get(*other)
                     .is_some_and(|it| it.what == why.what)
             };
@@ -357,7 +364,7 @@ impl Job {
             let mut remedies = self.remedies_with_retry(name, why, again.into());
             // After a cutover, only a new table that cannot be translated can be excluded.
             let may_exclude = self.spec.reverse.is_none()
-                || (self.spec.translates_schema() && self.apart.newcomers.contains(name));
+                || (self.spec.translates_schema() && self.tables.new.contains(name));
             remedies.retain(|it| may_exclude || it.kind() != StepKind::ExcludeTable);
             return remedies;
         }
@@ -366,19 +373,6 @@ impl Job {
             return Vec::from_iter(self.verification_remedy());
         }
         vec![self.spec.reload_action(&names.join(",")).into()]
-    }
-
-    /// Returns whether `table` is known to have made its reload fail. Tables that were reloaded together
-    /// share one failure.
-    fn has_failed_reload(&self, table: &str) -> bool {
-        let Some(why) = self.not_reloaded.get(table) else {
-            return false;
-        };
-        let mut sharing = self.not_reloaded.iter().filter(|(_, other)| *other == why);
-        match &why.table {
-            Some(cause) => cause == table,
-            None => sharing.all(|(name, _)| name == table),
-        }
     }
 
     /// Returns the remedies for a table whose reload failed.
@@ -406,10 +400,9 @@ impl Job {
             }
         };
         // If the cause is unknown, the user chooses among the tables, with the help of the message.
-        let sharing = self.not_reloaded.iter().filter(|(_, other)| *other == why);
         let suspects = match &why.table {
             Some(cause) => vec![cause],
-            None => Vec::from_iter(sharing.map(|(name, _)| name).take(NAMES_MAX)),
+            None => Vec::from_iter(self.reloads.sharing(why).take(NAMES_MAX)),
         };
         fixes.extend(suspects.into_iter().map(|name| {
             let pattern = shell_word(&exact_pattern(name));

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::record::SyncEvent;
+use super::state::{TableEvent, TableState};
 use crate::state::cdc::recovery_state::{Resync, ResyncStatus, ResyncStep};
 use crate::state::{EventKind, Job, Phase, Stage, State};
 use common::base::id::{JobId, TableNo, TaskNo};
@@ -85,14 +85,17 @@ impl Job {
     pub(crate) fn sync_cause(&self, table: TableNo) -> Option<StaleCause> {
         match self.sync_mode()? {
             SyncMode::NewPosition => Some(StaleCause::LostPosition),
-            _ => self.tables.get(table).syncing,
+            _ => match self.tables.state(table) {
+                TableState::Syncing(cause) => Some(*cause),
+                _ => None,
+            },
         }
     }
 
     pub(crate) fn sync_context(&self) -> Option<SyncContext> {
         self.resync.as_ref().map(|sync| SyncContext {
             mode: sync.mode,
-            tables: self.tables.having(|it| it.syncing).collect(),
+            tables: self.tables.syncing().collect(),
             request: sync.request.clone(),
             step_task: self.sync_step().map(|(task, _)| task),
             new_target: self.sync_queue.has_new_target.then(|| self.finished_work()),
@@ -128,7 +131,7 @@ impl Job {
         let mut overrides = sync.overrides.unwrap_or_default();
         if !self
             .tables
-            .having(|it| it.syncing)
+            .syncing()
             .any(|(_, cause)| cause.needs_safeguards())
         {
             overrides.allow_mass_delete = true;
@@ -146,15 +149,14 @@ impl Job {
         let previous = *self.resync.take().unwrap_or_default();
         let mut request = previous.request;
         let mut overrides = previous.overrides.filter(|_| interrupts);
-        if mode != SyncMode::NoReplay {
-            self.tables.record_all(SyncEvent::Began(mode));
-            if let Some(queued) = self.sync_queue.request.take() {
-                overrides = Some(queued.overrides);
-                request = Some(queued);
-            }
-        }
-        for (table, cause) in tables {
-            self.tables.record(table, SyncEvent::Covered(cause));
+        self.cover_tables(mode, tables);
+        if let Some(queued) = self
+            .sync_queue
+            .request
+            .take_if(|_| mode != SyncMode::NoReplay)
+        {
+            overrides = Some(queued.overrides);
+            request = Some(queued);
         }
         // Starting a resync changes the revision only when it has its position.
         self.revision += u32::from(mode != SyncMode::NewPosition);
@@ -172,6 +174,32 @@ impl Job {
         }));
     }
 
+    /// Records which tables a new sync covers. One from the checkpoint also serves the queued request.
+    fn cover_tables(&mut self, mode: SyncMode, mut tables: BTreeMap<TableNo, StaleCause>) {
+        match mode {
+            SyncMode::NewPosition => self.tables.record_for_all(TableEvent::ResyncBegan),
+            SyncMode::KeptPosition => {
+                for table in self.requested_tables() {
+                    let state = self.tables.state(table);
+                    if !state.is_skipped() {
+                        tables.entry(table).or_insert(StaleCause::Requested);
+                    } else if state
+                        .staleness()
+                        .is_some_and(|stale| stale.marked.is_none())
+                    {
+                        let stale = tables.entry(table);
+                        stale.and_modify(|cause| *cause = StaleCause::Mismatch);
+                    }
+                }
+            }
+            // Only a replay can resume a stale table.
+            SyncMode::NoReplay => tables.retain(|table, _| !self.tables.is_skipped(*table)),
+        }
+        for (table, cause) in tables {
+            self.tables.record(table, TableEvent::SyncBegan(cause));
+        }
+    }
+
     /// Starts a running sync of chosen tables again, with the tables that have become stale since.
     pub(crate) fn restart_sync(&mut self) {
         let Some(mode) = self
@@ -180,13 +208,9 @@ impl Job {
         else {
             return;
         };
-        let mut tables: BTreeMap<_, _> = self.tables.having(|it| it.syncing).collect();
-        for (table, cause) in self
-            .stale_tables()
-            .filter(|_| mode == SyncMode::KeptPosition)
-        {
-            let earlier = tables.get(&table).copied();
-            tables.insert(table, cause.added_to(earlier));
+        let mut tables: BTreeMap<_, _> = self.tables.syncing().collect();
+        if mode == SyncMode::KeptPosition {
+            tables.extend(self.stale_tables());
         }
         self.begin_sync(mode, tables);
     }
@@ -279,8 +303,8 @@ impl Job {
         if self.sync_mode() == Some(SyncMode::KeptPosition) {
             let synced = self
                 .tables
-                .having(|it| it.syncing)
-                .filter(|(no, cause)| *cause != StaleCause::Requested && !self.skips_table(*no))
+                .syncing()
+                .filter(|(_, cause)| *cause != StaleCause::Requested)
                 .count();
             self.alterations.counts.synced += synced as u64;
         }
@@ -288,7 +312,8 @@ impl Job {
         // Workers must forget the tables and overrides of this sync.
         self.revision += u32::from(self.sync_mode() != Some(SyncMode::NewPosition));
         self.resync_mut().step = ResyncStep::Finished;
-        self.tables.record_all(SyncEvent::Ended);
+        self.tables.record_for_all(TableEvent::SyncEnded);
+        self.rewrite.equal.clear();
     }
 
     pub(super) fn add_resync_task(&mut self, task: ResyncTask) {
@@ -351,8 +376,8 @@ impl Job {
             (SyncStep::Seal, TaskResult::Done) => {
                 if self.sync_mode() == Some(SyncMode::NewPosition) {
                     self.rewrite.has_adopted = self.spec.adopt;
-                    for table in self.apart.aside.keys() {
-                        self.tables.record(*table, SyncEvent::Skipped);
+                    for table in Vec::from_iter(self.tables.skipped()) {
+                        self.tables.record(table, TableEvent::SkippedByResync);
                     }
                 }
                 let sync = self.resync_mut();
@@ -371,14 +396,11 @@ impl Job {
 
     fn record_hold(&mut self, mut checkpoint: Checkpoint) {
         // The task does not receive the suspensions that no CDC task has stored yet.
-        let mut known = self.apart.clone();
-        known
-            .aside
-            .retain(|no, it| it.stale_cause().is_none() || self.sync_cause(*no).is_none());
-        checkpoint.apart.merge(&known);
+        checkpoint.apart.merge(&self.tables.unreplicated());
+        let covered = BTreeMap::from_iter(self.tables.syncing());
         self.adopt_checkpoint(checkpoint);
-        self.postpone_altered_tables();
-        self.reload_altered_mismatches();
+        self.postpone_altered_tables(&covered);
+        self.reload_altered_mismatches(&covered);
         self.revision += 1;
         if self.stale_tables().next().is_some() {
             return self.restart_sync();
@@ -405,8 +427,8 @@ impl Job {
                 },
             ) => {
                 // The catalog cannot tell a lost schema change from a user's change of the target.
-                let redefined = self.tables.having(|it| it.is_redefined.then_some(()));
-                outdated.extend(redefined.map(|(no, ())| no).filter(|no| {
+                let redefined = self.tables.with_history(|history| history.is_redefined);
+                outdated.extend(redefined.filter(|no| {
                     !checkpoint.altered.contains_key(no) && !checkpoint.apart.aside.contains_key(no)
                 }));
                 let position = checkpoint.position.clone();

@@ -5,7 +5,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::record::SyncEvent;
 use crate::state::{Job, Phase, ResyncStep};
 use common::base::error_code::{Code, Failure};
 use common::base::id::TableNo;
@@ -36,7 +35,7 @@ impl Job {
     }
 
     fn is_syncing(&self, table: TableNo) -> bool {
-        !self.skips_table(table) && self.sync_cause(table).is_some()
+        !self.tables.is_skipped(table) && self.sync_cause(table).is_some()
     }
 
     /// Returns the lanes of the parts that were assigned to a worker but never finished, in order.
@@ -203,14 +202,12 @@ impl Job {
         sync.parts_done += 1;
         sync.snapshots
             .extend(snapshot.map(|snapshot| (part.table, snapshot)));
-        sync.rows.inserted += rows.inserted;
-        sync.rows.updated += rows.updated;
-        sync.rows.deleted += rows.deleted;
+        sync.rows += rows;
         if matches!(self.spec.purpose, JobPurpose::Repair(_)) {
             self.count_repaired_rows(part.table, rows);
         }
         if self.sync_queue.outcome.iter().any(|it| !it.is_finished) {
-            self.tables.record(part.table, SyncEvent::Repaired(rows));
+            *self.sync_queue.repaired.entry(part.table).or_default() += rows;
         }
     }
 }

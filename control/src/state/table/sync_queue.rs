@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::record::SyncEvent;
+use super::state::{NextSync, TableEvent};
 use crate::state::{Applied, EventKind, Intent, Job, Phase, Rejected, ResyncStep, Stage, State};
 use common::base::error_code::{Code, Failure};
 use common::base::id::{JobId, TableNo};
@@ -71,9 +71,9 @@ impl State {
         let job = self.stream_of(id).map(|(_, job)| job).or(self.job(id))?;
         let mut outcome = job.sync_queue.outcome.clone()?;
         outcome.notes = job.rewrite_notes();
-        let (plan, repaired) = (job.plan.as_ref()?, job.tables.having(|it| it.repaired));
+        let (plan, repaired) = (job.plan.as_ref()?, job.sync_queue.repaired.iter());
         outcome.rows = repaired
-            .map(|(no, rows)| (plan.table(no).source.full_name(), rows))
+            .map(|(no, rows)| (plan.table(*no).source.full_name(), *rows))
             .collect();
         if !outcome.is_finished && job.phase().is_ended() {
             let ended = Failure::new(Code::WrongState, format!("the job is {}", job.phase()));
@@ -88,7 +88,7 @@ impl State {
         let is_ready = job.phase() == Phase::Following
             && job.ending().is_none()
             && job.restored.is_none()
-            && !job.waits
+            && !job.is_on_hold
             && !job.is_resyncing()
             && job.needs_sync()
             && !job.awaits_source()
@@ -129,11 +129,6 @@ impl State {
         }
         job.sync_queue.in_a_row = in_a_row + 1;
         job.begin_sync(SyncMode::KeptPosition, tables);
-        let failure = failure.map(|mut it| {
-            it.what
-                .push_str("; the changes of all tables wait until it is synced");
-            it
-        });
         self.log(Some(id), EventKind::ResyncStarted { failure });
         self.restart_stage(id, Stage::Following);
         true
@@ -167,7 +162,7 @@ impl State {
             return false;
         }
         for table in requested {
-            job.tables.record(table, SyncEvent::Ended);
+            job.tables.record(table, TableEvent::SyncEnded);
         }
         job.sync_queue.outcome.get_or_insert_default().failure = Some(failure.clone());
         job.restart_rewrite();
@@ -180,20 +175,21 @@ impl State {
 impl Job {
     /// Returns the tables that await a sync as a whole.
     pub(super) fn stale_tables(&self) -> impl Iterator<Item = (TableNo, StaleCause)> + '_ {
-        let suspended = &self.apart.aside;
-        let reported = suspended.iter().filter_map(move |(no, it)| {
-            Some((*no, it.stale_cause()?.added_to(self.tables.get(*no).queued)))
-        });
         self.tables
-            .having(|it| it.queued)
-            .filter(move |(no, cause)| {
-                *cause != StaleCause::Requested && !suspended.contains_key(no)
-            })
-            .chain(reported)
-            .filter(move |(no, _)| {
-                let record = self.tables.get(*no);
-                self.can_sync(*no) && !record.is_postponed && record.retry_at.is_none()
-            })
+            .stale()
+            .filter(|(no, stale)| stale.next_sync == NextSync::Due && self.can_sync(*no))
+            .map(|(no, stale)| (no, stale.sync_cause()))
+    }
+
+    /// Returns the tables of the request that the next sync serves.
+    pub(super) fn requested_tables(&self) -> BTreeSet<TableNo> {
+        let (Some(request), Some(plan)) = (&self.sync_queue.request, &self.plan) else {
+            return BTreeSet::new();
+        };
+        let names = BTreeSet::from_iter(request.ranges.iter().map(|range| &range.table));
+        let tables = (0u32..).map(TableNo).zip(&plan.tables);
+        let requested = tables.filter(|(_, table)| names.contains(&table.source.full_name()));
+        requested.map(|(no, _)| no).collect()
     }
 
     pub(crate) fn needs_sync(&self) -> bool {
@@ -204,11 +200,7 @@ impl Job {
 
     fn stale_table_failure(&self, table: TableNo) -> Failure {
         let plan = self.plan.as_ref().expect("a stale table is planned");
-        let why = self
-            .apart
-            .aside
-            .get(&table)
-            .map_or("stale", |it| it.why.as_str());
+        let why = self.tables.state(table).why().unwrap_or("stale");
         let what = format!("table {} is {why}", plan.table(table).source.full_name());
         Failure::new(Code::Differences, what)
     }
@@ -241,15 +233,11 @@ impl Job {
             let Some(no) = numbers.get(name).filter(can_sync) else {
                 return refuse(format!("the job cannot sync table {name} in place"));
             };
-            if let Some(it) = self
-                .apart
-                .aside
-                .get(no)
-                .filter(|it| it.stale_cause().is_none())
-            {
-                let what = format!("table {name} is not being replicated: {}", it.why);
+            let state = self.tables.state(*no);
+            if let Some(why) = state.why().filter(|_| state.is_beyond_sync()) {
+                let what = format!("table {name} is not being replicated: {why}");
                 let mut failure = Failure::new(Code::WrongState, what);
-                if let Some(why) = self.not_reloaded.get(name) {
+                if let Some(why) = self.reloads.failed.get(name) {
                     failure.what += &format!("; its reload failed: {}", why.what);
                     failure.add_remedies(self.failed_reload_remedies(name, why));
                 }
@@ -284,12 +272,12 @@ impl Job {
                 self.mark_stale(*table, StaleCause::Mismatch, "a repair was requested");
             }
         }
-        self.tables.record_all(SyncEvent::RequestReplaced);
         for table in tables {
-            self.tables.record(table, SyncEvent::Requested);
+            self.tables.record(table, TableEvent::RetryDue);
         }
         let queue = &mut self.sync_queue;
         queue.request = Some(request);
+        queue.repaired.clear();
         (queue.outcome, queue.in_a_row) = (Some(SyncOutcome::default()), 0);
         if has_failed && self.sync_mode() == Some(SyncMode::KeptPosition) {
             self.restart_sync();

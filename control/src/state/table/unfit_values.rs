@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use super::record::SyncEvent;
+use super::state::TableEvent;
 use crate::state::{Job, State};
 use common::base::error_code::Failure;
 use common::base::id::{JobId, Millis, TableNo};
@@ -29,7 +29,7 @@ impl State {
         for (id, table) in Vec::from_iter(due) {
             self.existing_job(id)
                 .tables
-                .record(table, SyncEvent::RetryDue);
+                .record(table, TableEvent::RetryDue);
         }
     }
 
@@ -92,9 +92,8 @@ impl State {
 impl Job {
     fn due_retries(&self, now: Millis) -> impl Iterator<Item = TableNo> + '_ {
         self.tables
-            .having(|it| it.retry_at)
-            .filter(move |(_, at)| *at <= now && !self.is_resyncing())
-            .map(|(table, _)| table)
+            .due_retries(now)
+            .filter(|_| !self.is_resyncing())
     }
 
     /// Takes a table out of the running sync if one of its rows has caused the failure of the task.
@@ -121,12 +120,11 @@ impl Job {
         }
         let prepared = self.sync_step().and_then(|(no, _)| self.units.task(no));
         let spent_ms = prepared.map_or(0, |task| now.since(task.assigned_at));
-        let delay_ms = (RETRY_DELAY_MIN_MS
-            << self.tables.get(table).failed_syncs.unwrap_or(0).min(16))
-        .min(RETRY_DELAY_MAX_MS)
-        .max(IDLE_RATIO * spent_ms);
+        let delay_ms = (RETRY_DELAY_MIN_MS << self.tables.history(table).failed_syncs.min(16))
+            .min(RETRY_DELAY_MAX_MS)
+            .max(IDLE_RATIO * spent_ms);
         self.tables
-            .record(table, SyncEvent::Unfit(now.plus(delay_ms)));
+            .record(table, TableEvent::Unfit(now.plus(delay_ms)));
         if !self.requested_ranges().is_empty() {
             self.sync_queue.outcome.get_or_insert_default().failure = Some(failure.clone());
         }
@@ -135,7 +133,7 @@ impl Job {
 
     /// Lets the tables that await a correction be synced without further delay.
     pub(crate) fn retry_unfit_tables(&mut self) {
-        self.tables.record_all(SyncEvent::RetryDue);
+        self.tables.record_for_all(TableEvent::RetryDue);
     }
 
     /// Returns whether a row that the inactive side cannot store keeps a table from being replicated.
@@ -145,14 +143,14 @@ impl Job {
 
     /// Describes each table that awaits a correction, with the row at fault and what to do.
     pub(crate) fn describe_unfit_tables(&self) -> impl Iterator<Item = String> + '_ {
-        let tables = self.tables.having(|it| it.failed_syncs);
-        tables.filter_map(|(no, _)| self.describe_unfit_table(no))
+        let tables = self.tables.with_history(|history| history.failed_syncs > 0);
+        tables.filter_map(|no| self.describe_unfit_table(no))
     }
 
     fn describe_unfit_table(&self, no: TableNo) -> Option<String> {
         let table = self.plan.as_ref()?.table(no);
         let name = table.source.full_name();
-        let Some(suspension) = self.apart.aside.get(&no) else {
+        let Some(suspension) = self.tables.state(no).suspension() else {
             let state = "being synced again after an unfit value; wait for the result";
             return self
                 .sync_cause(no)

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use super::record::SyncEvent;
+use super::state::TableEvent;
 use crate::state::{Job, Phase, State};
 use common::archive::SchemaChange;
 use common::base::id::{JobId, TableNo};
@@ -15,11 +15,17 @@ impl State {
     pub(crate) fn settle_unverified_tables(&mut self) {
         let mut events = Vec::new();
         for (id, job) in self.active_jobs() {
-            for (table, after) in job.tables.having(|it| it.unverified_after) {
+            for table in job
+                .tables
+                .with_history(|history| history.unverified_after.is_some())
+            {
+                let Some(after) = job.tables.history(table).unverified_after else {
+                    continue;
+                };
                 let mut later = self.jobs().filter(|(other, _)| *other > after);
                 let event = match later.any(|(_, it)| it.has_found_equal(job, table)) {
-                    true => SyncEvent::Verified,
-                    false => SyncEvent::Unverified(after.min(JobId(self.next_job))),
+                    true => TableEvent::Verified,
+                    false => TableEvent::Unverified(after.min(JobId(self.next_job))),
                 };
                 events.push((id, table, event));
             }
@@ -43,23 +49,17 @@ impl Job {
             if names.contains(&table.source.full_name()) {
                 // `settle_unverified_tables` lowers this to the newest job.
                 self.tables
-                    .record(no, SyncEvent::Unverified(JobId(u64::MAX)));
+                    .record(no, TableEvent::Unverified(JobId(u64::MAX)));
             }
         }
-    }
-
-    pub(crate) fn unverified_tables(&self) -> impl Iterator<Item = TableNo> + '_ {
-        let marked = self.tables.having(|it| it.unverified_after);
-        marked
-            .map(|(no, _)| no)
-            .filter(move |no| !self.skips_table(*no))
     }
 
     /// Returns the step that resolves the unverified tables, if there are any.
     pub(super) fn verification_remedy(&self) -> Option<Remedy> {
         let step = "compare the unverified tables with `sterna verify -j JOB --plan repair.json`; \
             if rows differ, repair them and verify again";
-        self.unverified_tables()
+        self.tables
+            .unverified()
             .next()
             .map(|_| Remedy::on_target(step))
     }

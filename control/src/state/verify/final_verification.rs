@@ -83,7 +83,7 @@ impl Job {
         }
         let has_log = self.followed.is_some() && self.secured.is_some();
         for table in (0..self.totals.len() as u32).map(TableNo) {
-            if has_log && self.skips_table(table) {
+            if has_log && self.tables.is_skipped(table) {
                 // The table no longer exists on the source.
                 continue;
             }

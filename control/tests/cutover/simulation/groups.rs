@@ -418,7 +418,8 @@ fn all_members_look_for_a_table_that_one_has_noticed() {
             .state
             .job(id)
             .expect("a job")
-            .not_reloaded
+            .reloads
+            .failed
             .is_empty()
     };
     assert_eq!(

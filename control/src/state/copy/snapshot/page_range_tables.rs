@@ -114,7 +114,7 @@ impl Job {
         let mut finished = &snapshot.page_tables | &snapshot.protected;
         finished.retain(|table| {
             let totals = &self.totals[table.0 as usize];
-            totals.committed >= totals.partitions || self.skips_table(*table)
+            totals.committed >= totals.partitions || self.tables.is_skipped(*table)
         });
         for table in finished {
             self.snapshot.page_tables.remove(&table);

@@ -26,8 +26,8 @@ impl Job {
                 && self.spec.makes_tables()
                 && owned.is_all();
             // Live pages may have yielded a row several times.
-            let is_unusable =
-                table.split.reads_live_pages() || (self.is_followed() && self.skips_table(no));
+            let is_unusable = table.split.reads_live_pages()
+                || (self.is_followed() && self.tables.is_skipped(no));
             plan.target.archive.is_none()
                 && !owned.is_unknown()
                 && !replaces_all_rows
