@@ -15,10 +15,12 @@ pub(crate) mod output_plugin;
 pub(crate) mod position;
 pub(crate) mod prerequisites;
 mod relation_mapping;
+mod replayable_events;
 pub(crate) mod replica_identity;
 mod schema_history;
 mod schema_poll;
 pub(crate) mod schema_trace;
+pub(crate) mod shared_connection;
 pub(crate) mod slot_and_publication;
 mod slot_receiver;
 pub(crate) mod source_operations;
@@ -57,7 +59,8 @@ use self::position::SlotIdentity;
 use self::relation_mapping::LayoutEvidence;
 pub(crate) use self::replica_identity::add_to_publication;
 use self::schema_poll::SchemaPoller;
-use self::slot_receiver::{ReplicationStart, SlotReceiver};
+use self::shared_connection::SharedConnection;
+use self::slot_receiver::ReplicationStart;
 use crate::connection::session::{PgEndpoint, PgSession};
 
 /// PostgreSQL's timestamp epoch, 2000-01-01, in Unix milliseconds.
@@ -72,7 +75,7 @@ const LIVENESS_CHECK_AFTER: Duration = Duration::from_secs(30);
 
 /// The [`ChangeStream`] for PostgreSQL logical replication.
 pub(crate) struct PgChangeStream {
-    receiver: SlotReceiver,
+    connection: SharedConnection,
     catalog: StreamCatalog,
     poller: SchemaPoller,
     promotions: PromotionWatch,
@@ -165,7 +168,7 @@ pub(crate) async fn open_stream(
         from: after,
         retain_from: request.kept_from.map(|LogOrder(_, lsn)| lsn),
     };
-    let receiver = SlotReceiver::open(start, &mut session).await?;
+    let connection = Box::pin(SharedConnection::open(start, &mut session)).await?;
     let is_standby = session.server.in_recovery;
     let mut catalog = StreamCatalog::new(host, session);
     let money_digits = money_digits(&mut catalog, &request.tables).await?;
@@ -175,7 +178,7 @@ pub(crate) async fn open_stream(
     };
     poller.poll(&mut catalog, &request.tables).await?;
     Ok(Box::new(PgChangeStream {
-        receiver,
+        connection,
         catalog,
         layouts: LayoutEvidence::new(&poller.versions),
         poller,
@@ -269,17 +272,21 @@ impl ChangeStream for PgChangeStream {
         loop {
             if let Some(event) = self.ready.pop_front() {
                 self.last_emitted = Instant::now();
+                if matches!(event, ChangeEvent::Drift(_)) {
+                    shared_connection::record_schema_change(&self.identity.slot);
+                }
                 return Ok(event);
             }
             if self.transaction.is_none() {
-                if self.receiver.is_flush_due() {
+                if self.connection.receiver().is_flush_due() {
                     Box::pin(self.advance_slot()).await?;
                 }
                 if self.poller.is_due() {
                     Box::pin(self.poll_source()).await?;
                 }
                 if let Some(drift) = self.poller.due_drift(self.position, self.position) {
-                    return Ok(ChangeEvent::Drift(drift));
+                    self.ready.push_back(ChangeEvent::Drift(drift));
+                    continue;
                 }
             }
             // Frequent keepalives can prevent the timeout below, so the idle interval is also
@@ -292,7 +299,7 @@ impl ChangeStream for PgChangeStream {
             } else {
                 IDLE_INTERVAL.min(self.poller.interval())
             };
-            match self.receiver.next(wait).await? {
+            match self.connection.next(wait).await? {
                 Some(event) => {
                     self.last_received = Instant::now();
                     self.handle_event(event).await?;
@@ -308,7 +315,7 @@ impl ChangeStream for PgChangeStream {
     }
 
     async fn confirm(&mut self, position: &Position) -> Result<()> {
-        self.receiver.confirm(position.order.1);
+        self.connection.confirm(position.order.1);
         Ok(())
     }
 }
@@ -330,9 +337,11 @@ impl PgChangeStream {
     /// Lets the server remove the WAL that has been confirmed. No transaction may be open.
     async fn advance_slot(&mut self) -> Result<()> {
         let session = self.catalog.session().await?;
-        self.receiver.flush(session).await?;
-        if self.receiver.is_reopen_due() {
-            self.receiver
+        self.connection.receiver().flush(session).await?;
+        if self.connection.receiver().is_reopen_due() {
+            self.connection.forget_events();
+            self.connection
+                .receiver()
                 .reopen(&self.host, &self.identity, self.position, session)
                 .await?;
             self.start_lsn = self.position;

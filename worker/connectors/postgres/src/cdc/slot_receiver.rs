@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::position::SlotIdentity;
 use super::slot_and_publication;
 use crate::connection::copy_format::column_codec::VALUE_FORMAT_SETTINGS;
-use crate::connection::quote::ident;
+use crate::connection::quote::{ident, quote_literal};
 use crate::connection::replication;
 use crate::connection::session::instance_identity::RUNTIME_ID_QUERY;
 use crate::connection::session::{PgEndpoint, PgSession};
@@ -46,13 +46,14 @@ const FLUSH_INTERVAL: Duration = Duration::from_secs(1);
 const REOPEN_FACTOR: u32 = 10;
 const REOPEN_AFTER_MIN: Duration = Duration::from_secs(10);
 const REOPEN_AFTER_MAX: Duration = Duration::from_secs(300);
-const MAY_BE_SYNCHRONOUS: &str = "SELECT (pg_catalog.current_setting('synchronous_standby_names') \
+const MAY_BE_SYNCHRONOUS: &str = "(pg_catalog.current_setting('synchronous_standby_names') \
     ~* '[*]|[[:<:]]sterna[[:>:]]')::text";
 
 /// An active logical replication connection.
 pub(super) struct SlotReceiver {
     client: ReplicationClient,
     name: String,
+    slot: String,
     retains_wal: bool,
     flush: FlushReport,
     /// The LSN up to which the slot may advance, and the last one that was reported as flushed.
@@ -62,6 +63,8 @@ pub(super) struct SlotReceiver {
     checked_at: Option<Instant>,
     may_be_synchronous: bool,
     opened_at: Instant,
+    /// The LSN from which a new connection would decode, as of the last flush.
+    pub restart_lsn: Option<u64>,
     start_lsn: u64,
     /// The time that the server took to decode beyond `start_lsn`.
     startup_time: Option<Duration>,
@@ -163,8 +166,14 @@ impl SlotReceiver {
     /// Advances the slot to the confirmed LSN, unless a commit could take that for a standby's
     /// acknowledgement. The setting is read after those commits, so a later change cannot affect them.
     pub(super) async fn flush(&mut self, session: &mut PgSession) -> Result<()> {
-        let matches = session.scalar(MAY_BE_SYNCHRONOUS).await?;
-        self.may_be_synchronous = matches.as_deref() != Some("false");
+        let sql = format!(
+            "SELECT {MAY_BE_SYNCHRONOUS}, (SELECT (restart_lsn - '0/0')::text \
+             FROM pg_catalog.pg_replication_slots WHERE slot_name = {})",
+            quote_literal(&self.slot)
+        );
+        let mut cells = session.row(&sql).await?.into_iter().flatten();
+        self.may_be_synchronous = cells.next().flatten().as_deref() != Some("false");
+        self.restart_lsn = cells.next().flatten().and_then(|lsn| lsn.parse().ok());
         self.checked_at = Some(Instant::now());
         if !self.may_be_synchronous {
             self.flush.request(self.confirmed);
@@ -257,6 +266,7 @@ async fn try_open(
         Ok(()) => Ok(SlotReceiver {
             client: *client,
             name,
+            slot: start.identity.slot.clone(),
             retains_wal: start.retain_from.is_some(),
             flush,
             confirmed,
@@ -265,6 +275,7 @@ async fn try_open(
             may_be_synchronous: false,
             opened_at: Instant::now(),
             start_lsn: start.from,
+            restart_lsn: None,
             startup_time: None,
             _relay: relay,
         }),
