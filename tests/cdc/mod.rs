@@ -15,6 +15,7 @@ macro_rules! pairs {
 
 mod bench;
 mod blocked_target;
+mod bypass;
 mod embedded_commands;
 mod engine_pairs;
 mod failover;

@@ -66,7 +66,8 @@ pub enum Setup {
 
     // Job options. With a target mode, the application's tables already exist on the target.
     SmallPartitions,
-    /// Changes are spooled from the start, as during a long copy.
+    /// Changes are spooled from the start, as during a long copy. The other tables bypass every
+    /// alteration and sync, as if it were long.
     Spool,
     Grants,
     AutoResync,

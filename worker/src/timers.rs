@@ -11,6 +11,9 @@ pub(crate) static SCHEMA_POLL: LazyLock<Duration> =
 /// Spooling starts after this time, so that a short copy writes nothing twice.
 pub(crate) static SPOOL_DELAY: LazyLock<Duration> =
     LazyLock::new(|| configured("STERNA_TIMER_SPOOL_DELAY_MS", 10_000));
+/// The time for which the other tables wait for one that is being altered or synced.
+pub(crate) static BYPASS_DELAY: LazyLock<Duration> =
+    LazyLock::new(|| configured("STERNA_TIMER_BYPASS_DELAY_MS", 500));
 
 fn configured(variable: &str, default_ms: u64) -> Duration {
     let parsed = std::env::var(variable).map_or(Ok(default_ms), |text| text.parse());

@@ -39,7 +39,7 @@ impl ResyncProgress {
             ResyncStep::Starting => return "establishing a new position".to_owned(),
             ResyncStep::Copying => return "copying the remaining partitions".to_owned(),
             ResyncStep::Repairing => format!(
-                "comparing and repairing while CDC waits, {} of {}",
+                "comparing and repairing, {} of {}",
                 format_count(self.parts_done.into()),
                 plural(self.parts_total.into(), "part")
             ),

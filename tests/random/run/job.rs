@@ -225,6 +225,7 @@ impl<'a> Job<'a> {
         let mut command = self.command(&args).env("STERNA_LOG", "warn");
         if self.story.has(Setup::Spool) {
             command = command.env("STERNA_TIMER_SPOOL_DELAY_MS", "0");
+            command = command.env("STERNA_TIMER_BYPASS_DELAY_MS", "0");
         }
         if let Some(hold) = &self.hold {
             // `POINT@N` holds only the Nth hit, while the rest of the job proceeds.

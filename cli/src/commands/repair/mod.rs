@@ -106,7 +106,7 @@ async fn repair(
             options.dry_run = true;
             let request = owner.request(plan, options, args);
             let message = format!(
-                "job {} performs the repair; the changes of all its tables wait meanwhile",
+                "job {} performs the repair; the changes of the repaired tables wait meanwhile",
                 owner.status.job
             );
             output::print_note(global.quiet, &message);

@@ -240,7 +240,8 @@ sections! {
              of a PostgreSQL source instead of creating one.";
         "spool": Boolean = Bool(true), [],
             "[Store changes on the target](../guides/cdc.md#log-retention-during-the-copy) during \
-             the copy, so that the source need not retain them.";
+             the copy, so that the source need not retain them, and while one table is altered or synced, \
+             so that the others keep flowing.";
         "from": Text("string") = Unset, ["--from"],
             "Skip the copy and replicate from this [position](cli/follow.md). `target.mode` then \
              defaults to `append`.";

@@ -89,7 +89,7 @@ fn table_buttons(name: &str, context: &TableContext, viewer: Viewer) -> Markup {
         "Sync",
         &format!(
             "The rows of {name} that differ are rewritten on the inactive side, and rows that the \
-             active side lacks are deleted. The changes of all tables wait meanwhile."
+             active side lacks are deleted. Its changes wait meanwhile."
         ),
         commands,
     );

@@ -163,6 +163,11 @@ impl LogContinuity for MysqlConnector {
 
 #[async_trait]
 impl SchemaTracing for MysqlConnector {
+    /// An `ALTER` lets other sessions read the definition until it ends.
+    async fn is_catalog_locked(&self) -> Result<bool> {
+        Ok(false)
+    }
+
     async fn trace_schema(
         &self,
         request: &StreamRequest,

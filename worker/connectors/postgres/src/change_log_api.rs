@@ -166,6 +166,10 @@ impl LogContinuity for Postgres {
 
 #[async_trait]
 impl SchemaTracing for Postgres {
+    async fn is_catalog_locked(&self) -> Result<bool> {
+        cdc::source_operations::is_catalog_locked(&self.host).await
+    }
+
     async fn trace_schema(
         &self,
         request: &StreamRequest,
@@ -173,7 +177,12 @@ impl SchemaTracing for Postgres {
         spec: &JobSpec,
     ) -> Result<Option<(SchemaTrace, Inspection)>> {
         let traced = cdc::schema_trace::trace_schema(&self.host, request, history, spec);
-        traced.await.map(Some)
+        let (trace, catalog) = traced.await?;
+        if !trace.changed.is_empty() {
+            let identity = cdc::position::SlotIdentity::parse(&request.identity)?;
+            cdc::shared_connection::record_schema_change(&identity.slot);
+        }
+        Ok(Some((trace, catalog)))
     }
 
     async fn identify_tables(

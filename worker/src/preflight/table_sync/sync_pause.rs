@@ -1,7 +1,9 @@
-//! Warns about tables whose sync would hold back the changes of all tables for minutes.
+//! Warns about tables whose sync would hold back the changes of other tables for minutes.
 
 use common::base::error_code::Code;
+use common::base::id::TableNo;
 use common::cdc::FollowMode;
+use common::cdc::foreign_key_cascade::Cascades;
 use common::plan::preflight_result::{Check, CheckScope};
 use common::schema::TableSchema;
 use common::spec::job::JobSpec;
@@ -28,18 +30,33 @@ pub(crate) fn check(spec: &JobSpec, planned: &PlannedCatalog<'_>) -> Option<Chec
     }
     let plan = planned.plan()?;
     let (mut large, mut unsplit) = (Vec::new(), Vec::new());
-    for table in &plan.tables {
-        if applies(spec, &table.source) && plan.syncs_when_stale(spec, table) {
+    let cascades = Cascades::of(&plan.tables);
+    let has_unlogged_cascade = |no: TableNo| {
+        let mut keys = cascades.keys().iter();
+        plan.strategy.untraced_children.is_some()
+            && keys.any(|key| key.parent != key.child && [key.parent, key.child].contains(&no))
+    };
+    let has_bypass = plan.supports_bypass(spec);
+    for (no, table) in (0u32..).map(TableNo).zip(&plan.tables) {
+        if applies(spec, &table.source)
+            && plan.syncs_when_stale(spec, table)
+            && (!has_bypass || has_unlogged_cascade(no))
+        {
             large.push(table.source.full_name());
             if table.change_key().is_empty() || !DisplacingApplier::resolves_all_conflicts(table) {
                 unsplit.push(table.source.full_name());
             }
         }
     }
-    warning(&large, &unsplit)
+    let waiting = if has_bypass {
+        "the tables that cascading foreign keys link to it"
+    } else {
+        "all tables"
+    };
+    warning(&large, &unsplit, waiting)
 }
 
-fn warning(large: &[String], unsplit: &[String]) -> Option<Check> {
+fn warning(large: &[String], unsplit: &[String], waiting: &str) -> Option<Check> {
     large.first()?;
     let mut found = format!(
         "a table sync could take minutes for {}",
@@ -50,8 +67,9 @@ fn warning(large: &[String], unsplit: &[String]) -> Option<Check> {
         found.push_str(&format_name_list(unsplit));
     }
     let check = Check::warning("sync-pause", CheckScope::Source, Code::LogUnusable, found);
-    let impact =
-        "if such a table is repaired or becomes stale, the changes of all tables wait meanwhile";
+    let impact = format!(
+        "if such a table is repaired or becomes stale, the changes of {waiting} wait meanwhile"
+    );
     let fix = "-- prefer `sterna reload` to a large repair: other tables replicate while it copies";
     Some(check.means(impact).fix(fix))
 }
@@ -62,9 +80,9 @@ mod tests {
 
     #[test]
     fn tables_that_one_task_reads_are_named_again() {
-        assert!(warning(&[], &[]).is_none());
+        assert!(warning(&[], &[], "all tables").is_none());
         let large = ["orders", "hits"].map(String::from);
-        let check = warning(&large, &large[1..]).expect("a warning");
+        let check = warning(&large, &large[1..], "all tables").expect("a warning");
         assert_eq!(
             large.map(|name| check.found.matches(name.as_str()).count()),
             [1, 2]

@@ -1,14 +1,23 @@
-//! The change data capture (CDC) task: reads the source's changes, reduces them to net changes, and
-//! applies them to the target together with a checkpoint.
+//! The change data capture (CDC) task, which applies the source's changes to the target together with
+//! a checkpoint. It opens one stream after another, and handles schema changes between them.
+//!
+//! ```text
+//! reader                 router                     applier
+//! stream_reader.rs ────▶ apply/buffer/routing.rs ─▶ apply/buffer.rs ─▶ rows and checkpoint
+//! (source or spool)      skips suspended tables     one net change per row
+//! ```
+//!
+//! While a table is altered or synced, a second applier in `spool/bypass.rs` keeps the others flowing.
 //!
 //! Invariants:
 //!
-//! - The target commits only whole source transactions, in order, in the same transaction as the
-//!   checkpoint.
+//! - Each applier commits whole source transactions of its tables, in order, in the same transaction
+//!   as its position.
 //! - If a commit is in doubt, a new session takes over the fence and reads the checkpoint again.
-//! - A position is confirmed to the source only after the target has committed it.
+//! - A position is confirmed to the source only after the checkpoint or the spool covers it.
 
 mod apply;
+mod event_loop;
 pub(super) mod incremental_backup;
 pub(super) mod merged_shard;
 mod progress;
@@ -32,10 +41,10 @@ use common::base::{limits, retry};
 use common::cdc::{Checkpoint, Position, StartPosition, UnreplicatedTables};
 use common::protocol::task::{CdcStopPoint, TaskResult};
 use common::schema::SchemaObject;
-use common::throttle::MonitoredSide;
-use connector_base::api::change_stream_and_applier::{ChangeEvent, SchemaChangeEvent};
+use connector_base::api::change_stream_and_applier::SchemaChangeEvent;
 use connector_base::{ChangeStream, Connector, LookupSnapshot, Result};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::task::AbortHandle;
+use tokio::time::{Instant, sleep};
 
 pub(super) use self::apply::buffer::{ApplyBuffer, take_fence, unlogged_cascades};
 use self::apply::cascade_tracker::VacatedKeys;
@@ -45,7 +54,6 @@ pub(super) use self::apply::target_session::lane_session;
 pub(crate) use self::apply::unique_conflicts::DisplacingApplier;
 use self::merged_shard::SiblingConflicts;
 use self::progress::CdcProgressReporter;
-use self::schema_change::alteration::releasable_tables;
 use self::schema_change::backup_history::BackupHistory;
 use self::schema_change::ddl_events::RepeatedEvent;
 pub(super) use self::schema_change::hidden_data::{ensure_columns_named, ensure_hidden_by_name};
@@ -61,13 +69,6 @@ use crate::runtime::work_unit_context::TaskContext;
 use crate::task::inspect::superseded::ActiveSideWatch;
 use crate::task::schema::create_foreign_keys::drop_acting_keys;
 use crate::task::verify::replay_snapshot::{self, ReplaySnapshot};
-
-/// Interval between checkpoints during a cutover, while other tenants keep the stream from idling.
-const CUTOVER_CHECKPOINT_INTERVAL: Duration = Duration::from_millis(50);
-
-/// Interval at which an idle task checks its target session. A job accepts a new target server only
-/// after a work unit outside a cutover has reported it, so otherwise every cutover would abort.
-const TARGET_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The state of one CDC task.
 struct CdcTask<'a> {
@@ -95,11 +96,13 @@ struct CdcTask<'a> {
     ignored_tables: BTreeSet<String>,
     /// The time at which the source's catalog is polled again, or `None` before the first poll.
     next_schema_poll: Option<Instant>,
+    /// See [`CdcTask::delay_locked_poll`].
+    poll_not_before: Instant,
     /// Whether the checkpoint must never move past the stop position.
     stop_exactly: bool,
     /// Whether to write the checkpoint as soon as the stream is idle, because a cutover is waiting
     /// for the target to catch up.
-    checkpoint_when_idle: bool,
+    checkpoints_when_idle: bool,
     /// The source's user-defined types as last created on the target, for detecting new enum
     /// values.
     types: Vec<SchemaObject>,
@@ -116,6 +119,11 @@ struct CdcTask<'a> {
     snapshot: Weak<ReplaySnapshot>,
     conflicts: SiblingConflicts,
     active_side: ActiveSideWatch,
+    /// The background reader of the last stream.
+    reader: Option<AbortHandle>,
+    /// Whether a bypass has run since the stream was opened. A task with a stop position then reads
+    /// another stream, so that it leaves all tables at one position.
+    may_trail_bypass: bool,
 }
 
 /// The reason why the task stopped reading a change stream.
@@ -129,25 +137,15 @@ enum StreamExit {
     Reopen,
 }
 
-/// The way in which a group of buffered events ended.
-#[derive(Default)]
-struct GroupEnd {
-    /// Whether the stream has no further events.
-    idle: bool,
-    /// Whether the next event lies beyond an exact stop position.
-    beyond: bool,
-    exit: Option<StreamExit>,
-}
-
 pub(super) async fn run(
     ctx: &TaskContext,
     from: StartPosition,
     to: CdcStopPoint,
     unreplicated: UnreplicatedTables,
-    checkpoint_when_idle: bool,
+    checkpoints_when_idle: bool,
 ) -> Result<TaskResult> {
     // During a cutover, the keys may be final.
-    if !checkpoint_when_idle {
+    if !checkpoints_when_idle {
         Box::pin(drop_acting_keys(ctx)).await?;
     }
     let source: Arc<dyn Connector> = ctx.source()?.into();
@@ -160,7 +158,7 @@ pub(super) async fn run(
         _ => from.position.clone(),
     };
     let mut follow = CdcTask::new(ctx, source, from, to, unreplicated, end);
-    follow.checkpoint_when_idle = checkpoint_when_idle;
+    follow.checkpoints_when_idle = checkpoints_when_idle;
     incremental_backup::check_incremental_result(ctx, follow.run().await)
 }
 
@@ -202,8 +200,9 @@ impl<'a> CdcTask<'a> {
             suspended: unreplicated,
             ignored_tables: BTreeSet::new(),
             next_schema_poll: None,
+            poll_not_before: Instant::now(),
             stop_exactly: false,
-            checkpoint_when_idle: false,
+            checkpoints_when_idle: false,
             types: stale_tables::planned_types(ctx),
             revised_objects: None,
             backup: BackupHistory::default(),
@@ -214,6 +213,8 @@ impl<'a> CdcTask<'a> {
             snapshot: Weak::new(),
             conflicts: SiblingConflicts::default(),
             active_side: ActiveSideWatch::start(),
+            reader: None,
+            may_trail_bypass: false,
         }
     }
 
@@ -292,6 +293,7 @@ impl<'a> CdcTask<'a> {
                 .resume_replay(self.ctx, self.vacated_keys.take());
         }
         let mut reading = BackgroundReader::start(stream);
+        self.reader = Some(reading.abort_handle.clone());
         let followed = self.apply_events(&mut buffer, &mut reading).await;
         // An error of the batch that is still being committed comes first in the log.
         let committed = self.finish_commit(&mut buffer, &reading).await;
@@ -321,10 +323,8 @@ impl<'a> CdcTask<'a> {
         &mut self,
         buffer: &mut ApplyBuffer<'_>,
     ) -> Result<ControlFlow<Option<Checkpoint>, Box<dyn ChangeStream>>> {
-        buffer
-            .table_editor()
-            .detach_removed_partitions(self.ctx)
-            .await?;
+        let ctx = self.ctx;
+        buffer.table_editor().detach_removed_partitions(ctx).await?;
         if !buffer.checkpoints.schema().intent.is_empty() {
             Box::pin(self.finish_intent(buffer, true)).await?;
             return Ok(ControlFlow::Break(None));
@@ -351,9 +351,12 @@ impl<'a> CdcTask<'a> {
         }
         buffer.prepare(self.open_lookup_snapshot().await?, self.in_order.clone());
         let opening = Box::pin(self.open_changes(buffer));
-        let (mut stream, spool_end) = self.ctx.meter.timed(WaitOn::Source, opening).await?;
-        buffer.set_spooled(spool_end.is_some());
-        self.spool_end = spool_end;
+        let mut stream = ctx.meter.timed(WaitOn::Source, opening).await?;
+        buffer.set_spooled(self.spool_end.is_some());
+        if self.may_trail_bypass {
+            self.stop = None;
+            return Ok(ControlFlow::Continue(stream));
+        }
         // Check this only after the stream has verified the server's identity. Another server's log
         // may end earlier.
         if self.has_reached_stop(&buffer.checkpoint().position) {
@@ -381,9 +384,9 @@ impl<'a> CdcTask<'a> {
 
     /// Opens the changes after the committed checkpoint, from the spool if it has any.
     async fn open_changes(
-        &self,
+        &mut self,
         buffer: &mut ApplyBuffer<'_>,
-    ) -> Result<(Box<dyn ChangeStream>, Option<spool::SpoolEnd>)> {
+    ) -> Result<Box<dyn ChangeStream>> {
         let checkpoints = &buffer.checkpoints;
         let mut request = checkpoints.stream_request(self.ctx, &self.from.identity, buffer.plans());
         request
@@ -395,10 +398,14 @@ impl<'a> CdcTask<'a> {
         let log = self.source.change_log()?;
         let (head, plan) = (buffer.spool_head.as_ref(), buffer.job_plan());
         let history = &buffer.checkpoints.schema().history;
-        if let Some((stream, end)) =
-            spool::replay(self.ctx, head, plan, &request, history, !self.stop_exactly).await?
-        {
-            return Ok((stream, Some(end)));
+        let (appends, bypass) = (!self.stop_exactly, self.bypass_request());
+        let replay =
+            spool::replay(self.ctx, head, plan, &request, history, appends, bypass).await?;
+        self.spool_end = replay.as_ref().map(spool::Replay::end);
+        self.may_trail_bypass = replay.as_ref().is_some_and(spool::Replay::runs_bypass);
+        buffer.bypass = replay.as_ref().map(spool::Replay::bypass_progress);
+        if let Some(replay) = replay {
+            return Ok(Box::new(replay));
         }
         // The spool is closed.
         buffer.spool_head = None;
@@ -406,7 +413,7 @@ impl<'a> CdcTask<'a> {
             buffer.table_editor().commit().await?;
         }
         let history = &buffer.checkpoints.schema().history;
-        Ok((log.projected_changes(request, history).await?, None))
+        log.projected_changes(request, history).await
     }
 
     /// Returns the final checkpoint, or `None` if the stream must be reopened.
@@ -435,6 +442,7 @@ impl<'a> CdcTask<'a> {
     /// Does what has waited for the task's last change. Returns false if the stream must be reopened.
     async fn finish_schema_changes(&mut self, buffer: &mut ApplyBuffer<'_>) -> Result<bool> {
         Ok(self.release_constraints(buffer).await? != Progress::Waited
+            && !self.may_trail_bypass
             && !self.finish_backup(buffer).await?)
     }
 
@@ -483,284 +491,8 @@ impl<'a> CdcTask<'a> {
         self.stop.as_ref().is_some_and(is_reached)
     }
 
-    /// Returns whether the task has reached its stop position and, unless it must stop exactly
-    /// there, every position at which values were read directly from the source.
-    fn is_done(&self, buffer: &ApplyBuffer<'_>) -> bool {
-        self.has_reached_stop(&buffer.pending().position)
-            && (self.stop_exactly || buffer.covers_rereads())
-    }
-
     fn has_replayed_spool(&self, buffer: &ApplyBuffer<'_>) -> bool {
         let end = self.spool_end.as_ref().and_then(|end| end.get());
         end.is_some_and(|end| buffer.pending().position.order >= *end)
-    }
-
-    async fn apply_events(
-        &mut self,
-        buffer: &mut ApplyBuffer<'_>,
-        reading: &mut BackgroundReader,
-    ) -> Result<StreamExit> {
-        let (mut flushed_at, mut checked_at) = (Instant::now(), Instant::now());
-        let mut is_deferred = self.is_checkpoint_deferred();
-        loop {
-            let GroupEnd {
-                idle,
-                beyond,
-                exit: pause,
-            } = self.buffer_group(buffer, reading, is_deferred).await?;
-            if matches!(pause, Some(StreamExit::Reopen)) {
-                return Ok(StreamExit::Reopen);
-            }
-            self.finish_commit(buffer, reading).await?;
-            if idle && !self.checkpoint_when_idle && checked_at.elapsed() >= TARGET_CHECK_INTERVAL {
-                buffer.check_session().await?;
-                checked_at = Instant::now();
-            }
-            self.progress.record_read(buffer.pending().counts);
-            let was_deferred = std::mem::replace(&mut is_deferred, self.is_checkpoint_deferred());
-            let due = flushed_at.elapsed() >= Duration::from_millis(limits::IDLE_CHECKPOINT_MS)
-                || (self.checkpoint_when_idle
-                    && !is_deferred
-                    && (idle
-                        || was_deferred
-                        || flushed_at.elapsed() >= CUTOVER_CHECKPOINT_INTERVAL));
-            let finished = beyond || self.is_done(buffer);
-            let has_constraints =
-                self.strict() && buffer.covers_rereads() && !releasable_tables(buffer).is_empty();
-            let reopens = !finished && (has_constraints || self.has_replayed_spool(buffer));
-            let pause = pause.or(reopens.then_some(StreamExit::Reopen));
-            let wants_checkpoint = due || finished || pause.is_some();
-            if buffer.should_commit() || (wants_checkpoint && buffer.checkpoints.has_advanced()) {
-                let starting = buffer.start_commit();
-                self.ctx.meter.timed(WaitOn::Target, starting).await?;
-                // With a backlog, the next batch is buffered while the target applies this one.
-                let behind = self.progress.is_behind(buffer.pending().committed_at);
-                if !behind || idle || finished || pause.is_some() {
-                    self.finish_commit(buffer, reading).await?;
-                }
-                flushed_at = Instant::now();
-            }
-            let caught_up = self.report_progress(buffer, idle);
-            match pause {
-                Some(pause) => return Ok(pause),
-                None if finished => return Ok(StreamExit::Finished),
-                None if caught_up && self.is_schema_poll_due(idle) => {
-                    self.finish_commit(buffer, reading).await?;
-                    if Box::pin(self.poll_schema(buffer)).await? {
-                        return Ok(StreamExit::Reopen);
-                    }
-                    if self.must_report_tables(buffer) {
-                        return Ok(StreamExit::Finished);
-                    }
-                }
-                None => {}
-            }
-        }
-    }
-
-    fn is_checkpoint_deferred(&self) -> bool {
-        let deferred = &self.ctx.shared.deferred_checkpoints;
-        self.checkpoint_when_idle && deferred.borrow().contains(&self.ctx.lease.job)
-    }
-
-    /// Buffers events until a transaction ends and either no event is ready or the buffer is full.
-    /// The group is empty if a background commit or the deferral of checkpoints ends before the
-    /// first event arrives.
-    async fn buffer_group(
-        &mut self,
-        buffer: &mut ApplyBuffer<'_>,
-        reading: &mut BackgroundReader,
-        is_deferred: bool,
-    ) -> Result<GroupEnd> {
-        let mut next = if buffer.is_committing() {
-            next_event_during_commit(buffer, reading).await?
-        } else if is_deferred {
-            next_event_during_deferral(self.ctx, reading).await?
-        } else {
-            Some(self.ctx.meter.timed(WaitOn::Source, reading.next()).await?)
-        };
-        let (mut end, mut within) = (GroupEnd::default(), false);
-        let gathering = Instant::now();
-        while let Some(mut event) = next.take() {
-            if self.stop_exactly && !within && !self.limit_to_end(&mut event)? {
-                end.beyond = true;
-                break;
-            }
-            end.idle = matches!(event, ChangeEvent::Idle { .. }) && self.spool_end.is_none();
-            // The check's session could wait for the locks of an open transaction, and a cutover for
-            // the check.
-            if matches!(event, ChangeEvent::Rows(_) | ChangeEvent::Drift(_))
-                && !(buffer.is_in_transaction() || self.checkpoint_when_idle)
-                && self.active_side.is_due()
-            {
-                Box::pin(self.active_side.check(self.ctx)).await?;
-            }
-            end.exit = self.check_schema_change(&event, within);
-            if end.exit.is_some() {
-                break;
-            }
-            within = !matches!(event, ChangeEvent::Commit { .. } | ChangeEvent::Idle { .. });
-            self.buffer_event(buffer, event).await?;
-            next = if !within
-                && (buffer.is_full() || self.is_done(buffer) || self.conflicts.prevents_batching())
-            {
-                None
-            } else if let Some(event) = reading.try_recv() {
-                // The background commit may be waiting for this thread.
-                tokio::task::coop::consume_budget().await;
-                Some(event)
-            } else if within {
-                Some(self.ctx.meter.timed(WaitOn::Source, reading.next()).await?)
-            } else if buffer.is_committing() {
-                next_event_during_commit(buffer, reading).await?
-            } else {
-                let committed_at = buffer.pending().committed_at;
-                let behind = buffer.has_work() && self.progress.is_behind(committed_at);
-                let deadline = behind.then(|| gathering + buffer.linger());
-                linger_for_event(reading, deadline).await
-            };
-        }
-        Ok(end)
-    }
-
-    /// Reports progress after a group of events. Returns whether the target has caught up.
-    fn report_progress(&mut self, buffer: &ApplyBuffer<'_>, idle: bool) -> bool {
-        if idle {
-            // An idle event counts as progress: the source is reachable and nothing is pending.
-            self.last_progress = Instant::now();
-        }
-        if !buffer.has_work() {
-            self.progress
-                .record_synced(&buffer.pending().position, idle);
-        }
-        let caught_up =
-            idle || (self.strict() && buffer.checkpoint().position.order >= self.end.order);
-        if caught_up {
-            self.progress.set_caught_up();
-        }
-        caught_up
-    }
-
-    /// Keeps the position from moving past the end given to [`apply_up_to`]. Returns false if the
-    /// event must not be processed.
-    ///
-    /// This also applies to events without rows: the stream skips a table that is being reloaded,
-    /// and the next stream must deliver that table's changes from the end position on.
-    fn limit_to_end(&self, event: &mut ChangeEvent) -> Result<bool> {
-        let end = self.end.order;
-        let position = match event {
-            ChangeEvent::Begin(origin) => return Ok(origin.order <= end),
-            ChangeEvent::Idle { position } => position,
-            ChangeEvent::Drift(drift) => &mut drift.position,
-            ChangeEvent::Rows(_) | ChangeEvent::Commit { .. } => return Ok(true),
-        };
-        if position.order > end
-            && let Some(rewound) = self.source.change_log()?.rewind(position, end)
-        {
-            *position = rewound;
-        }
-        Ok(position.order <= end)
-    }
-
-    /// Returns the reason to leave the stream if a schema change must be handled before this event.
-    fn check_schema_change(&mut self, event: &ChangeEvent, within: bool) -> Option<StreamExit> {
-        match event {
-            ChangeEvent::Begin(origin) => {
-                let is_next = |ahead: &mut SchemaChangeEvent| origin.order >= ahead.position.order;
-                self.pending_ddl
-                    .take_if(is_next)
-                    .map(Box::new)
-                    .map(StreamExit::SchemaChange)
-            }
-            ChangeEvent::Drift(found) if within => {
-                self.pending_ddl = Some(found.clone());
-                Some(StreamExit::Reopen)
-            }
-            ChangeEvent::Drift(found) => Some(StreamExit::SchemaChange(Box::new(found.clone()))),
-            _ => None,
-        }
-    }
-
-    async fn buffer_event(
-        &mut self,
-        buffer: &mut ApplyBuffer<'_>,
-        event: ChangeEvent,
-    ) -> Result<()> {
-        match event {
-            ChangeEvent::Begin(origin) => buffer.begin_transaction(&*self.source, &origin),
-            ChangeEvent::Rows(batch) => {
-                if let Some(held) = self.snapshot.upgrade() {
-                    held.record(&batch, self.spool_end.is_some());
-                }
-                buffer.add_batch(&*self.source, batch).await
-            }
-            ChangeEvent::Commit { position, at } => {
-                self.progress.record_transaction(&position, at);
-                buffer.end_transaction(position, at).await
-            }
-            ChangeEvent::Idle { position } => {
-                buffer.advance(position);
-                Ok(())
-            }
-            // The caller handles schema changes.
-            ChangeEvent::Drift(_) => Ok(()),
-        }
-    }
-
-    /// Waits for the commit that was started last, if any, then confirms its position to the source.
-    async fn finish_commit(
-        &mut self,
-        buffer: &mut ApplyBuffer<'_>,
-        reading: &BackgroundReader,
-    ) -> Result<()> {
-        let Some(cost) = buffer.finish_commit().await? else {
-            return Ok(());
-        };
-        self.last_progress = Instant::now();
-        self.conflicts.record_commit();
-        reading.confirm(&buffer.checkpoint().position);
-        self.progress.record_applied(buffer.checkpoint());
-        self.progress.set_warning(None);
-        self.ctx
-            .wait_for_throttle(cost.duration, &[MonitoredSide::Target], cost.size)
-            .await;
-        Ok(())
-    }
-}
-
-/// Returns the next event, or `None` if the background commit or the stream ends first.
-async fn next_event_during_commit(
-    buffer: &mut ApplyBuffer<'_>,
-    reading: &mut BackgroundReader,
-) -> Result<Option<ChangeEvent>> {
-    tokio::select! {
-        biased;
-        event = reading.recv() => Ok(event),
-        committed = buffer.wait_for_commit() => committed.map(|()| None),
-    }
-}
-
-/// Returns the next event if it arrives soon. Only a lagging task has a `deadline` and
-/// waits, because a large batch costs the target little more than a small one.
-async fn linger_for_event(
-    reading: &mut BackgroundReader,
-    deadline: Option<Instant>,
-) -> Option<ChangeEvent> {
-    let left = deadline?.checked_duration_since(Instant::now())?;
-    let gap = Duration::from_millis(limits::FOLLOW_LINGER_MS);
-    timeout(left.min(gap), reading.recv()).await.ok().flatten()
-}
-
-/// Returns the next event, or `None` as soon as the cutover needs the job's checkpoint.
-async fn next_event_during_deferral(
-    ctx: &TaskContext,
-    reading: &mut BackgroundReader,
-) -> Result<Option<ChangeEvent>> {
-    let (mut deferred, job) = (ctx.shared.deferred_checkpoints.subscribe(), ctx.lease.job);
-    let needed = async { drop(deferred.wait_for(|jobs| !jobs.contains(&job)).await) };
-    tokio::select! {
-        biased;
-        event = ctx.meter.timed(WaitOn::Source, reading.next()) => event.map(Some),
-        () = needed => Ok(None),
     }
 }

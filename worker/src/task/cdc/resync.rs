@@ -23,7 +23,7 @@ use connector_base::api::change_stream_and_applier::{SEALED_SYNC_LANE, WRITE_BAS
 use connector_base::{Connector, Error, Result};
 
 use super::apply::checkpoint_rows::checkpoint_rows;
-use super::apply::target_session::{NO_BASELINE, connect_at_checkpoint, hold_fence, lane_session};
+use super::apply::target_session::{NO_BASELINE, connect_lane, hold_fence, lane_session};
 use super::schema_change::hidden_data::{Presence, ensure_hidden};
 use super::schema_change::state::SchemaState;
 use super::{difference_from_plan, spool, start_position, unlogged_cascades};
@@ -426,7 +426,7 @@ async fn seal(
     from: &StartPosition,
     mut resynced: Resynced,
 ) -> Result<()> {
-    let (mut session, stored, mut checkpoint, plan) = connect_at_checkpoint(ctx, from).await?;
+    let (mut session, stored, mut checkpoint, plan) = connect_lane(ctx, 0, from).await?;
     // A tolerant replay would let one row replace another with the same key. The tables outside the
     // sync match the checkpoint, so their changes can apply strictly, unless a cascade is unlogged.
     let logs_cascades = plan.strategy.untraced_children.is_none();

@@ -165,12 +165,7 @@ impl ReplicatedTable {
             rows += op.rows() as u32;
             let own = std::iter::from_fn(|| unknown.next_if(|(row, _)| *row < rows));
             let own = own.map(|(_, column)| *column).collect();
-            match op {
-                ChangeOp::Insert => counts.inserts += 1,
-                ChangeOp::Update => counts.updates += 1,
-                ChangeOp::Delete => counts.deletes += 1,
-                ChangeOp::Truncate => {}
-            }
+            counts.count(op);
             if self.key.is_empty() && (batch.old_is_key || !unchanged.is_empty()) {
                 return Err(self.incomplete_row_error());
             }

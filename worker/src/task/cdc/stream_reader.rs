@@ -9,7 +9,7 @@ use common::cdc::Position;
 use connector_base::api::change_stream_and_applier::ChangeEvent;
 use connector_base::{ChangeStream, Error, Result};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
-use tokio::task::JoinSet;
+use tokio::task::{AbortHandle, JoinSet};
 
 /// An event with its share of the read-ahead memory budget, which is released when the event is
 /// received.
@@ -21,6 +21,8 @@ pub(super) struct BackgroundReader {
     events: mpsc::Receiver<QueuedEvent>,
     confirmed: watch::Sender<Option<Position>>,
     task: JoinSet<Result<()>>,
+    /// Closes the stream while the reader is borrowed.
+    pub abort_handle: AbortHandle,
 }
 
 impl BackgroundReader {
@@ -28,11 +30,12 @@ impl BackgroundReader {
         let (sender, events) = mpsc::channel(limits::FOLLOW_EVENTS_QUEUE);
         let (confirmed, confirmations) = watch::channel(None);
         let mut task = JoinSet::new();
-        task.spawn(forward_events(stream, sender, confirmations));
+        let abort_handle = task.spawn(forward_events(stream, sender, confirmations));
         BackgroundReader {
             events,
             confirmed,
             task,
+            abort_handle,
         }
     }
 

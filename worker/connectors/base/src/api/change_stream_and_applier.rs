@@ -103,6 +103,13 @@ pub enum ChangeEvent {
     },
 }
 
+impl ChangeEvent {
+    /// Returns whether no source transaction is open after the event.
+    pub fn ends_transaction(&self) -> bool {
+        matches!(self, Self::Commit { .. } | Self::Idle { .. })
+    }
+}
+
 /// The id and log position of a source transaction.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SourceTransaction {
@@ -227,8 +234,13 @@ impl ApplierRequest {
     /// Returns the key of the lane's fence row, which all CDC tasks of a job share. Like the key of
     /// every task, it starts with `t`.
     pub fn unit(&self) -> String {
-        format!("tf{}", self.lane)
+        lane_unit(self.lane)
     }
+}
+
+/// Returns the key of an apply lane's fence row.
+pub fn lane_unit(lane: u32) -> String {
+    format!("tf{lane}")
 }
 
 /// The reserved lane number whose row stores, instead of a checkpoint, the baseline for detecting
@@ -255,6 +267,10 @@ pub const RECENT_COUNTS_LANE: u32 = 0xffe1;
 /// The lane that records which rows of extension tables the job has written.
 pub const EXTENSION_DATA_LANE: u32 = 0xfff5;
 
+/// The apply lane whose fence the bypass holds.
+pub const BYPASS_LANE: u32 = u32::MAX;
+/// The reserved lane number whose row stores which of the spooled changes the bypass has applied.
+pub const BYPASS_PROGRESS_LANE: u32 = 0xfff1;
 /// The reserved lane number whose row stores the table definitions at the spool's end.
 pub const SPOOL_SCHEMA_LANE: u32 = 0xfff0;
 /// The reserved lane number whose row stores the state of the job's spool.

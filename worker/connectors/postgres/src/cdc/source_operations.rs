@@ -227,3 +227,15 @@ pub(crate) async fn next_sequence_values(
     let values = owned.into_iter().zip(others);
     Ok(values.map(|(owned, other)| owned.or(other)).collect())
 }
+
+/// Returns whether a session holds or awaits an exclusive lock on a relation, without which the server
+/// does not print its defaults and indexes.
+pub(crate) async fn is_catalog_locked(host: &PgEndpoint) -> Result<bool> {
+    let mut session = host.open(Role::Source, PgPurpose::Read).await?;
+    let sql = "SELECT 1::text FROM pg_catalog.pg_locks l \
+        JOIN pg_catalog.pg_class c ON c.oid = l.relation \
+        JOIN pg_catalog.pg_database d ON d.oid = l.database \
+        WHERE l.mode = 'AccessExclusiveLock' AND c.relpersistence <> 't' \
+        AND d.datname = pg_catalog.current_database() LIMIT 1";
+    Ok(session.scalar(sql).await?.is_some())
+}

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use common::base::id::{Millis, TableNo};
 use common::cdc::Checkpoint;
 use common::schema::TableSchema;
-use connector_base::api::change_stream_and_applier::WRITE_BASELINE_LANE;
+use connector_base::api::change_stream_and_applier::{BYPASS_LANE, WRITE_BASELINE_LANE, lane_unit};
 use connector_base::api::external_write_check::format_time_ago;
 use connector_base::shared::preflight::check_result_builders::format_name_list;
 use connector_base::shared::recovery::metadata_tables::MetadataTables;
@@ -141,10 +141,11 @@ async fn own_write_count(
     unit: &str,
 ) -> Result<i64> {
     let sql = format!(
-        "SELECT n::text FROM {} WHERE job = {} AND unit = {}",
+        "SELECT sum(n)::text FROM {} WHERE job = {} AND unit IN ({}, {})",
         metadata.fence,
         quote_literal(job),
-        quote_literal(unit)
+        quote_literal(unit),
+        quote_literal(&lane_unit(BYPASS_LANE))
     );
     let count = session.scalar(&sql).await?;
     Ok(count.and_then(|count| count.parse().ok()).unwrap_or(0))

@@ -17,6 +17,7 @@ use super::missed_cascades;
 use super::target_session::ApplySession;
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
+use crate::task::cdc::spool;
 
 /// Changes table definitions and suspension state. Use it only while no row changes are buffered.
 pub(crate) struct TableEditor<'s, 'a> {
@@ -77,6 +78,13 @@ impl TableEditor<'_, '_> {
     /// Commits the pending checkpoint and schema state.
     pub(crate) async fn commit(&mut self) -> Result<()> {
         self.checkpoints.commit(self.session).await
+    }
+
+    /// Marks the spool as open, or as closed again if it has had no writer since. Returns whether that is
+    /// a change.
+    pub(crate) async fn set_spool_open(&mut self, is_open: bool) -> Result<bool> {
+        let mut applier = self.session.applier.lock().await;
+        spool::set_open(&mut **applier, is_open).await
     }
 
     /// Alters target tables in place. Returns the error with which the target rejects that, if it does.

@@ -3,43 +3,47 @@
 //! Invariant: a target transaction contains whole source transactions and the checkpoint after them. A
 //! source transaction too large for memory is flushed in parts within one target transaction.
 
+mod bypass;
 mod cascades;
+mod routing;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use common::base::error_code::{Code, ErrorClass};
+use common::base::error_code::ErrorClass;
 use common::base::fault_injection::Fault;
 use common::base::id::{Millis, TableNo};
 use common::base::limits;
-use common::cdc::net_changes::{InconsistentChange, NetChangeBuilder, NetChanges, TableChanges};
-use common::cdc::{ChangeBatch, ChangeOp, Checkpoint, Position, StartPosition, UnreplicatedTables};
+use common::cdc::foreign_key_cascade::Cascades;
+use common::cdc::net_changes::{NetChangeBuilder, NetChanges, TableChanges};
+use common::cdc::{Checkpoint, Position, StartPosition, UnreplicatedTables};
 use common::plan::{Plan, TablePlan};
 use common::schema::TableSchema;
 use connector_base::api::change_stream_and_applier::{
-    BatchResult, SPOOL_HEAD_LANE, SourceTransaction,
+    BatchResult, ChangeEvent, SPOOL_HEAD_LANE, SourceTransaction, StoredCheckpoints,
 };
 use connector_base::shared::fault_injection;
-use connector_base::{CdcSource, Connector, Error, LookupSnapshot, Result};
+use connector_base::{Connector, Error, LookupSnapshot, Result};
+use tokio::sync::watch;
 
 use super::alter_and_swap_tables::TableEditor;
 use super::background_commit::BackgroundCommit;
+use super::bypass_progress::BypassProgress;
+use super::cascade_tracker::CascadeTracker;
 pub(crate) use super::cascade_tracker::unlogged_cascades;
-use super::cascade_tracker::{CascadeTracker, unfiltered_changes};
 use super::cascade_writer::CascadeWriter;
 use super::checkpoint::Checkpointer;
 pub(crate) use super::checkpoint::open_for_spooling;
-use super::deferrable_keys::{HeldRows, Released};
+use super::deferrable_keys::HeldRows;
 use super::keyless_snapshot_filter::KeylessSnapshots;
 use super::target_session::{self, ApplySession, RowKey};
 pub(crate) use super::target_session::{spool_session, take_fence};
 use super::toast_reread::Rereader;
 use super::unique_conflicts::DisplacingApplier;
-use super::{foreign_rows, table_errors, text_keys};
+use super::{foreign_rows, text_keys};
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
-use crate::task::cdc::row_transform::RowChange;
 use crate::task::verify::repair::cdc_route;
 
 /// Number of changed tables at which a batch is committed. A PostgreSQL transaction locks every table
@@ -79,6 +83,8 @@ pub(crate) struct ApplyBuffer<'a> {
     pub(crate) cascades: CascadeTracker,
     /// The stored state of the job's spool, if it ever had one.
     pub(crate) spool_head: Option<String>,
+    /// Set while the changes come from the spool, some of which the bypass may have applied.
+    pub(crate) bypass: Option<watch::Receiver<BypassProgress>>,
     pub(crate) keyless: KeylessSnapshots,
     /// Whether tables may have been altered, so that the buffer must not serve another stream.
     pub(crate) is_outdated: bool,
@@ -115,49 +121,57 @@ impl<'a> ApplyBuffer<'a> {
         from: &StartPosition,
         suspended: &UnreplicatedTables,
     ) -> Result<Self> {
-        let (mut applier, mut stored, committed, plan) =
-            target_session::connect_at_checkpoint(ctx, from).await?;
-        let displaces = !strict && committed.resynced.iter().any(|it| it.has_unique_indexes);
+        let (mut applier, stored, committed, plan) =
+            target_session::connect_lane(ctx, 0, from).await?;
+        BypassProgress::check_spool(&stored, &committed.position)?;
+        let displaces = !strict
+            && committed
+                .resynced
+                .iter()
+                .any(|sync| sync.has_unique_indexes);
         if displaces {
             applier = Box::new(Box::pin(DisplacingApplier::for_replay(ctx, applier, &plan)).await?);
         }
-        let baseline = Box::pin(target_session::start_write_detection(
-            ctx,
-            strict,
-            &plan.tables,
-            &stored,
-        ))
-        .await;
-        let foreign_keys = Box::pin(unlogged_cascades(ctx, &plan.tables)).await?;
-        let cascades = CascadeTracker::new(foreign_keys, &plan, &ctx.job.spec);
-        let mut session = ApplySession::new(ctx, applier, plan)?;
-        let route = cdc_route::missing_record(ctx, &stored);
-        let keyless =
-            KeylessSnapshots::new(ctx, std::mem::take(&mut stored.snapshots), &committed)?;
-        let mut checkpoints = Box::pin(Checkpointer::resume(
-            ctx, committed, from, suspended, baseline, &stored,
-        ))
-        .await?;
-        checkpoints.route = route;
+        let detecting = target_session::start_write_detection(ctx, strict, &plan.tables, &stored);
+        let baseline = Box::pin(detecting).await;
+        let cascades = Box::pin(unlogged_cascades(ctx, &plan.tables)).await?;
+        let resuming = Checkpointer::resume(ctx, committed, from, suspended, baseline, &stored);
+        let mut checkpoints = Box::pin(resuming).await?;
+        checkpoints.route = cdc_route::missing_record(ctx, &stored);
         if let Some(resynced) = checkpoints.pending.resynced.as_mut().filter(|_| strict) {
             // The replay has passed these snapshots, and every commit rewrites the checkpoint.
             resynced.snapshots.values_mut().for_each(String::clear);
         }
         // Verification waits for a stored checkpoint, and an idle SQLite source never advances.
         let is_missing = strict && !stored.lanes.contains_key(&0) && !checkpoints.is_for_archive();
-        if is_missing || checkpoints.pending != *checkpoints.committed() {
+        let session = ApplySession::new(ctx, applier, plan)?;
+        let mut buffer = Self::new(ctx, strict, session, checkpoints, cascades, stored)?;
+        buffer.displaces = displaces;
+        if is_missing || buffer.pending() != buffer.checkpoint() {
             // The stored checkpoint must be current even if no change ever arrives.
-            checkpoints.commit(&mut session).await?;
+            buffer.table_editor().commit().await?;
         }
+        Ok(buffer)
+    }
+
+    fn new(
+        ctx: &'a TaskContext,
+        strict: bool,
+        session: ApplySession<'a>,
+        checkpoints: Checkpointer,
+        cascades: Cascades,
+        mut stored: StoredCheckpoints,
+    ) -> Result<Self> {
         Ok(Self {
             ctx,
             partial_table: None,
+            cascades: CascadeTracker::new(cascades, &session.plan, &ctx.job.spec),
+            keyless: KeylessSnapshots::new(ctx, stored.snapshots, checkpoints.committed())?,
             session,
             checkpoints,
             rereader: Rereader::new(strict),
-            cascades,
-            spool_head: stored.lanes.get(&SPOOL_HEAD_LANE).cloned(),
-            keyless,
+            spool_head: stored.lanes.remove(&SPOOL_HEAD_LANE),
+            bypass: None,
             is_outdated: false,
             committing: None,
             committed: None,
@@ -168,7 +182,7 @@ impl<'a> ApplyBuffer<'a> {
             ordered_tables: BTreeSet::new(),
             order_conflict: None,
             strict,
-            displaces,
+            displaces: false,
             keeps_transactions: ctx.job.spec.since().is_some(),
         })
     }
@@ -260,6 +274,15 @@ impl<'a> ApplyBuffer<'a> {
         self.session.plan(no)
     }
 
+    /// Returns the replicated table that has caused `error`, if there is one.
+    pub(crate) fn failed_table(&self, error: &Error) -> Option<TableNo> {
+        let (name, suspended) = (error.failure.table.as_ref()?, &self.pending().apart.aside);
+        let mut tables = (0u32..).map(TableNo).zip(self.plans());
+        tables
+            .find(|(no, table)| table.source.full_name() == *name && !suspended.contains_key(no))
+            .map(|(no, _)| no)
+    }
+
     /// Returns the plans without the tables dropped on the source, whose names new tables may reuse.
     pub(crate) fn existing_plans(&self) -> Vec<&TablePlan> {
         let suspended = &self.checkpoints.pending.apart.aside;
@@ -318,8 +341,23 @@ impl<'a> ApplyBuffer<'a> {
         self.rereader.is_covered_by(self.pending().position.order)
     }
 
-    /// Starts a source transaction.
-    pub(crate) fn begin_transaction(
+    /// Buffers an event other than a schema change.
+    pub(crate) async fn add_event(
+        &mut self,
+        source: &dyn Connector,
+        event: ChangeEvent,
+    ) -> Result<()> {
+        match event {
+            ChangeEvent::Begin(origin) => self.begin_transaction(source, &origin)?,
+            ChangeEvent::Rows(batch) => self.add_batch(source, batch).await?,
+            ChangeEvent::Commit { position, at } => self.end_transaction(position, at).await?,
+            ChangeEvent::Idle { position } => self.advance(position),
+            ChangeEvent::Drift(_) => {}
+        }
+        Ok(())
+    }
+
+    fn begin_transaction(
         &mut self,
         source: &dyn Connector,
         origin: &SourceTransaction,
@@ -330,208 +368,8 @@ impl<'a> ApplyBuffer<'a> {
         Ok(())
     }
 
-    /// Buffers row changes of the current source transaction, and flushes at the memory limit.
-    pub(crate) async fn add_batch(
-        &mut self,
-        source: &dyn Connector,
-        batch: ChangeBatch,
-    ) -> Result<()> {
-        let no = batch.table;
-        if self.session.is_deferred(no)
-            || self.keyless.skips(source, no)?
-            || self.checkpoints.pending.apart.aside.contains_key(&no)
-        {
-            return Ok(());
-        }
-        if self
-            .checkpoints
-            .schema()
-            .expects_no_rows(no, self.cascades.order)
-        {
-            let error = Error::permanent(
-                Code::ReplayMismatch,
-                "the table had rows while it was altered",
-            );
-            return Err(self.session.table_error(no, error));
-        }
-        if !batch.unknown.is_empty() {
-            Box::pin(self.ensure_snapshot(source.change_log()?)).await?;
-        }
-        let is_last = !batch.rows.is_full();
-        self.prepare_unordered(&batch).await?;
-        let Some(table) = self.session.tables.get_mut(&no) else {
-            let message = format!("received changes for {no}, which is not in the plan");
-            return Err(Error::permanent(Code::Internal, message));
-        };
-        if table.scope.is_unknown() && batch.ops.contains(&ChangeOp::Truncate) {
-            return Err(table_errors::shared_table_truncated(&table.plan));
-        }
-        let (pending, old_is_key) = (&mut self.checkpoints.pending, batch.old_is_key);
-        let (checked, counted) = (!batch.unchecked, pending.counts);
-        self.rereader.keep_source_keys(table, &batch);
-        let causes = unfiltered_changes(&self.cascades.foreign_keys, table, &batch)?;
-        let images = self
-            .keyless
-            .remove_copied_rows(source, &table.plan, batch, &mut pending.truncated)
-            .and_then(|batch| table.row_changes(&batch, &mut pending.counts))
-            .and_then(|images| self.deferred.reorder(table, images, old_is_key));
-        let images = images.map_err(|error| self.session.table_error(no, error))?;
-        pending.touched.insert(no);
-        self.checkpoints.counter.add(no, counted, pending.counts);
-        let mut images = images.into_iter();
-        for (cause, is_kept) in causes {
-            let image = if is_kept { images.next() } else { None };
-            Box::pin(self.add_with_cascades(source, no, image, Some(cause), checked)).await?;
-        }
-        for image in images {
-            if self.cascades.foreign_keys.keys().is_empty() {
-                self.add_change(no, image).await?;
-            } else {
-                Box::pin(self.add_with_cascades(source, no, Some(image), None, checked)).await?;
-            }
-        }
-        if is_last && self.deferred.unordered_table.is_some() {
-            Box::pin(self.release_held_rows()).await?;
-        }
-        if self.bytes >= limits::APPLY_BUFFER_BYTES {
-            self.flush().await?;
-            if self.deferred.is_empty() {
-                self.rereader.forget_source_keys();
-            }
-        }
-        Ok(())
-    }
-
-    /// Records whether `batch` has the updates, or only some of the changes, of an unordered table.
-    async fn prepare_unordered(&mut self, batch: &ChangeBatch) -> Result<()> {
-        let table = self.session.tables.get(&batch.table);
-        let no = table.filter(|it| it.is_unordered).map(|it| it.no);
-        let updated = no.filter(|_| batch.ops.iter().all(|op| *op == ChangeOp::Update));
-        if std::mem::replace(&mut self.deferred.unordered_table, updated) != updated {
-            Box::pin(self.release_held_rows()).await?;
-        }
-        let is_partial = batch.rows.is_full() && !self.checkpoints.is_for_archive();
-        if no.is_some() && is_partial && self.partial_table != no {
-            // Rows of earlier transactions may change again, so they must not be postponed.
-            Box::pin(self.flush()).await?;
-            self.partial_table = no;
-        }
-        Ok(())
-    }
-
-    async fn release_held_rows(&mut self) -> Result<()> {
-        while let Some((no, released)) = self.deferred.release()? {
-            match released {
-                Released::Row(image) => self.add_change(no, image).await?,
-                Released::Updates(updates) => {
-                    self.rows += updates.len() as u64;
-                    let net = self.accumulator(no, true).await?;
-                    let (before, added) = (net.bytes(), net.add_updates(updates));
-                    let after = net.bytes();
-                    self.bytes += after - before;
-                    added.map_err(|contradiction| self.mismatch_error(no, &contradiction))?;
-                }
-                Released::Part(part) => {
-                    let strict = self.accumulator(no, true).await?.is_strict();
-                    self.flush().await?;
-                    let table = &self.session.tables[&no];
-                    let batch = vec![self.deferred.postpone(table, part, strict)?];
-                    self.write_batch(batch, BatchSummary::default()).await?;
-                }
-            }
-            if self.bytes >= limits::APPLY_BUFFER_BYTES {
-                self.flush().await?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Ensures that values omitted from the current transaction can be re-read.
-    async fn ensure_snapshot(&mut self, source: &dyn CdcSource) -> Result<()> {
-        if let Some(snapshot) = self.rereader.open_snapshot(source).await? {
-            // The changes buffered so far may still need the previous snapshot.
-            self.flush().await?;
-            self.rereader.switch_snapshot(snapshot);
-            // Querying the end of the log makes an idle log advance past the snapshot.
-            source.log_end().await?;
-        }
-        Ok(())
-    }
-
-    /// Merges a change into the table's net changes, flushing first if they cannot be combined.
-    async fn add_change(&mut self, no: TableNo, image: RowChange) -> Result<()> {
-        let RowChange {
-            op,
-            old,
-            new,
-            unchanged,
-            unknown,
-        } = image;
-        let Some(table) = self.session.tables.get(&no) else {
-            return Ok(());
-        };
-        let key = { new.as_ref().filter(|_| !unknown.is_empty()) }.map(|new| table.key_of(new));
-        let has_room = self
-            .nets
-            .get(&no)
-            .is_some_and(|net| net.has_room(old.as_ref(), new.as_ref(), &unchanged));
-        let net = self.accumulator(no, has_room).await?;
-        let before = net.bytes();
-        let added = net.add(op, old, new, &unchanged);
-        let after = net.bytes();
-        self.bytes += after.saturating_sub(before);
-        self.rows += 1;
-        if let Some(key) = key {
-            self.rereader.schedule(no, key, unknown);
-        }
-        added.map_err(|contradiction| self.mismatch_error(no, &contradiction))
-    }
-
-    /// Returns the net changes of a table, after a flush if they lack room or have another mode.
-    async fn accumulator(&mut self, no: TableNo, has_room: bool) -> Result<&mut NetChangeBuilder> {
-        let (table, is_archive) = (&self.session.tables[&no], self.checkpoints.is_for_archive());
-        // After catch-up, no row of a table with an unknown scope is copied ahead of the log.
-        let stays_strict = self.strict && table.scope.is_unknown();
-        let strict = table.is_strict(stays_strict || self.is_strict(no));
-        let exact = strict || (self.is_strict(no) && !is_archive);
-        let fits = self
-            .nets
-            .get(&no)
-            .is_some_and(|net| (net.is_strict(), net.is_exact()) == (strict, exact));
-        if !(has_room && fits) {
-            let mut net = table.new_accumulator(strict, self.ordered_tables.contains(&no));
-            if !is_archive {
-                net = net.with_updates(exact);
-            }
-            if self.nets.get(&no).is_some_and(|net| !net.is_empty()) {
-                self.flush().await?;
-            }
-            self.nets.insert(no, net);
-        }
-        Ok(self.nets.get_mut(&no).expect("found or inserted above"))
-    }
-
-    /// Returns whether changes must match the target rows exactly. A table without a key is exact from
-    /// its snapshot on. An incremental backup is always strict, because a row from a later snapshot
-    /// would be wrong in a restore to an earlier time.
-    fn is_strict(&self, no: TableNo) -> bool {
-        self.rereader.is_exact() || self.keeps_transactions || self.keyless.contains(no)
-    }
-
-    fn mismatch_error(&self, no: TableNo, contradiction: &InconsistentChange) -> Error {
-        let plan = self.plan(no);
-        let table = plan.map_or_else(|| no.to_string(), |plan| plan.source.full_name());
-        let message = format!("table {table}: the change log contains {contradiction}");
-        let error = Error::permanent(Code::ReplayMismatch, message);
-        self.session.table_error(no, error)
-    }
-
     /// Ends the source transaction, which committed at `position` with the timestamp `logged_at`.
-    pub(crate) async fn end_transaction(
-        &mut self,
-        position: Position,
-        logged_at: Millis,
-    ) -> Result<()> {
+    async fn end_transaction(&mut self, position: Position, logged_at: Millis) -> Result<()> {
         if !self.deferred.is_empty() {
             Box::pin(self.release_held_rows()).await?;
         }

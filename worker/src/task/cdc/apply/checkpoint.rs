@@ -15,10 +15,11 @@ use connector_base::shared::clock::now_ms;
 use connector_base::{CdcSource, Result, StreamRequest, TargetApplier};
 
 use super::background_commit;
+use super::bypass_progress::BypassProgress;
 use super::checkpoint_rows::CheckpointRows;
 use super::source_clock::SourceClock;
 use super::table_counter::TableCounter;
-use super::target_session::{ApplySession, connect_at_checkpoint};
+use super::target_session::{ApplySession, connect_lane};
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::schema_change::state::SchemaState;
 use crate::task::cdc::spool;
@@ -43,6 +44,8 @@ pub(crate) struct Checkpointer {
     pub counter: TableCounter,
     /// Whether the next commit must look for changed plans. Only [`Self::commit`] stores new ones.
     may_have_new_plans: bool,
+    /// Set in a bypass, whose commits store this instead of the checkpoint.
+    pub bypass: Option<BypassProgress>,
 }
 
 impl Checkpointer {
@@ -97,6 +100,7 @@ impl Checkpointer {
             rows: CheckpointRows::new(ctx, stored),
             may_have_new_plans: true,
             is_schema_changed: false,
+            bypass: None,
         })
     }
 
@@ -216,6 +220,10 @@ impl Checkpointer {
         let order = self.pending.position.order;
         self.pending.since.retain(|_, since| *since > order);
         let head = self.rows.head(&mut self.pending);
+        if let Some(progress) = &mut self.bypass {
+            progress.position.clone_from(&head.position);
+            return Ok((vec![progress.lane()], head));
+        }
         let mut checkpoints = vec![(0, format_checkpoint(&head)?)];
         if std::mem::take(&mut self.may_have_new_plans) {
             checkpoints.extend(self.rows.changed_plans(&self.pending)?);
@@ -271,7 +279,7 @@ pub(crate) async fn open_for_spooling(
     Arc<Plan>,
     SchemaHistory,
 )> {
-    let (mut applier, stored, committed, plan) = connect_at_checkpoint(ctx, from).await?;
+    let (mut applier, stored, committed, plan) = connect_lane(ctx, 0, from).await?;
     let mut checkpoints =
         Checkpointer::resume(ctx, committed, from, suspended, None, &stored).await?;
     let (request, source) = (

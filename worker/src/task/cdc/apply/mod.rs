@@ -4,6 +4,7 @@
 mod alter_and_swap_tables;
 mod background_commit;
 pub(super) mod buffer;
+pub(super) mod bypass_progress;
 mod cascade_recopy;
 pub(super) mod cascade_tracker;
 mod cascade_writer;

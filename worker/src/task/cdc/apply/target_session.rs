@@ -13,7 +13,7 @@ use common::protocol::lease::WorkUnit;
 use common::spec::job::JobSpec;
 use connector_base::api::applier_tables::ApplierTables;
 use connector_base::api::change_stream_and_applier::{
-    BatchResult, MissingRows, StoredCheckpoints, WRITE_BASELINE_LANE,
+    BYPASS_LANE, BatchResult, MissingRows, SPOOL_HEAD_LANE, StoredCheckpoints, WRITE_BASELINE_LANE,
 };
 use connector_base::{ApplierRequest, Error, Result, TargetApplier, WriteBaselineRequest};
 use tokio::sync::Mutex;
@@ -23,6 +23,7 @@ use super::table_errors::with_table_context;
 use crate::runtime::progress_meter::{ProgressMeter, WaitOn};
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::row_transform::{ReplicatedTable, ReplicatedTables, TablePlanRef};
+use crate::task::cdc::spool;
 
 /// The stored value that makes write detection start again.
 pub(crate) const NO_BASELINE: &str = "-";
@@ -76,7 +77,7 @@ impl<'a> ApplySession<'a> {
 
     /// Replaces the connection after an error. Fails if the task has lost the fence.
     pub(crate) async fn reconnect(&mut self, ctx: &TaskContext) -> Result<()> {
-        let (applier, _) = connect(ctx, ApplierTables::Shared(Arc::clone(&self.plan))).await?;
+        let (applier, _) = connect(ctx, 0, ApplierTables::Shared(Arc::clone(&self.plan))).await?;
         self.applier = Arc::new(Mutex::new(applier));
         Ok(())
     }
@@ -142,7 +143,7 @@ pub(crate) async fn hold_fence(
     Option<Checkpoint>,
 )> {
     // Pass no tables: no row is written, and inspecting many would prolong cutover downtime.
-    let (session, stored) = connect(ctx, ApplierTables::Owned(Vec::new())).await?;
+    let (session, stored) = connect(ctx, 0, ApplierTables::Owned(Vec::new())).await?;
     let checkpoint = stored.checkpoint()?;
     Ok((session, stored, checkpoint))
 }
@@ -154,15 +155,12 @@ pub(crate) async fn spool_session(ctx: &TaskContext) -> Result<Box<dyn TargetApp
 
 /// Returns a session that writes no table. Its `begin` takes the fence of `lane`.
 pub(crate) async fn lane_session(ctx: &TaskContext, lane: u32) -> Result<Box<dyn TargetApplier>> {
-    let work = ApplierRequest {
-        lane,
-        ..apply_work(ctx)?
-    };
+    let work = apply_work(ctx, lane)?;
     let (target, tables) = (ctx.target()?, ApplierTables::Owned(Vec::new()));
     target.writable()?.applier_for(work, tables).await
 }
 
-fn apply_work(ctx: &TaskContext) -> Result<ApplierRequest> {
+fn apply_work(ctx: &TaskContext, lane: u32) -> Result<ApplierRequest> {
     let WorkUnit::Task(task) = ctx.lease.unit else {
         let message = "CDC requires a task lease";
         return Err(Error::permanent(Code::Internal, message));
@@ -171,7 +169,7 @@ fn apply_work(ctx: &TaskContext) -> Result<ApplierRequest> {
         job: ctx.job.uid.clone(),
         task,
         epoch: ctx.lease.epoch,
-        lane: 0,
+        lane,
         tables: Vec::new(),
         current: ctx.shared.lease_validity.check_for(ctx.signal.clone()),
     })
@@ -179,9 +177,10 @@ fn apply_work(ctx: &TaskContext) -> Result<ApplierRequest> {
 
 pub(super) async fn connect(
     ctx: &TaskContext,
+    lane: u32,
     tables: ApplierTables,
 ) -> Result<(Box<dyn TargetApplier>, StoredCheckpoints)> {
-    let work = apply_work(ctx)?;
+    let work = apply_work(ctx, lane)?;
     let mut scopes = Vec::new();
     for (no, table) in (0..).map(TableNo).zip(tables.iter()) {
         // Even where the scope is unknown, a row that fails the filter is not the job's.
@@ -193,13 +192,17 @@ pub(super) async fn connect(
         applier.restrict(no, predicate);
     }
     let stored = applier.begin().await?;
+    if lane == 0 && spool::is_open(stored.lanes.get(&SPOOL_HEAD_LANE))? {
+        lane_session(ctx, BYPASS_LANE).await?.begin().await?;
+    }
     Ok((applier, stored))
 }
 
 /// Connects with the table definitions that are valid at the target's checkpoint. Returns the
 /// connection, the stored metadata, the checkpoint (`from` if none is stored) and the plan.
-pub(crate) async fn connect_at_checkpoint(
+pub(crate) async fn connect_lane(
     ctx: &TaskContext,
+    lane: u32,
     from: &StartPosition,
 ) -> Result<(
     Box<dyn TargetApplier>,
@@ -209,7 +212,8 @@ pub(crate) async fn connect_at_checkpoint(
 )> {
     let missing = || Error::transient(Code::Internal, "the job has no plan yet");
     let mut plan = ctx.job.plan.clone().ok_or_else(missing)?;
-    let (mut applier, mut stored) = connect(ctx, ApplierTables::Shared(Arc::clone(&plan))).await?;
+    let (mut applier, mut stored) =
+        connect(ctx, lane, ApplierTables::Shared(Arc::clone(&plan))).await?;
     let checkpoint = match stored.checkpoint()? {
         Some(checkpoint) => checkpoint,
         None => Checkpoint {
@@ -220,7 +224,7 @@ pub(crate) async fn connect_at_checkpoint(
     if !checkpoint.altered.is_empty() {
         drop(applier);
         plan = ctx.altered_plan(&checkpoint.altered).await?;
-        (applier, stored) = connect(ctx, ApplierTables::Shared(Arc::clone(&plan))).await?;
+        (applier, stored) = connect(ctx, lane, ApplierTables::Shared(Arc::clone(&plan))).await?;
     }
     Ok((applier, stored, checkpoint, plan))
 }
@@ -250,7 +254,7 @@ pub(crate) async fn start_write_detection(
         };
         let work = WriteBaselineRequest {
             job: ctx.job.uid.clone(),
-            unit: apply_work(ctx)?.unit(),
+            unit: apply_work(ctx, 0)?.unit(),
             tables: plans.iter().map(|plan| plan.target.clone()).collect(),
         };
         blocker.new_write_baseline(&work, stored).await

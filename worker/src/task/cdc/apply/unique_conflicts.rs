@@ -181,7 +181,7 @@ impl DisplacingApplier {
             let mut tables = ApplierTables::Shared(Arc::clone(plan)).into_vec();
             tables.extend(saved_tables.values().map(|it| it.wide_plan.clone()));
             drop(inner);
-            (inner, _) = target_session::connect(ctx, ApplierTables::Owned(tables)).await?;
+            (inner, _) = target_session::connect(ctx, 0, ApplierTables::Owned(tables)).await?;
         }
         let mut applier = DisplacingApplier::new(inner, ApplierTables::Shared(Arc::clone(plan)));
         applier.saved_tables = saved_tables;
@@ -353,6 +353,10 @@ impl TargetApplier for DisplacingApplier {
 
     async fn check_writable(&mut self) -> Result<()> {
         self.inner.check_writable().await
+    }
+
+    async fn read_spool(&mut self, from: u32) -> Result<Option<(u32, String)>> {
+        self.inner.read_spool(from).await
     }
 
     async fn alter(&mut self, before: Option<&TablePlan>, table: &TablePlan) -> Result<()> {

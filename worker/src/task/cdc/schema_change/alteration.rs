@@ -2,6 +2,7 @@
 //! intent is committed first, and a task that finds it runs the DDL again.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use common::archive::{ArchiveTimestamp, SchemaChange, SchemaChangeEffect};
 use common::base::error_code::Code;
@@ -23,7 +24,7 @@ use crate::task::cdc::{ApplyBuffer, CdcTask, unlogged_cascades};
 use crate::task::cutover::endpoint::block_reloaded_tables;
 use crate::task::schema::{mirror_objects, port_objects, saved_access};
 
-type Intent = BTreeMap<TableNo, Adoption>;
+pub(super) type Intent = BTreeMap<TableNo, Adoption>;
 
 impl CdcTask<'_> {
     /// Commits the `suspended` tables and the intent, and carries it out.
@@ -75,7 +76,7 @@ impl CdcTask<'_> {
                 .is_none_or(|it| it.stale_cause().is_some())
         });
         Box::pin(saved_access::record_renames(ctx, renames(&intent))).await?;
-        let failures = Box::pin(self.alter_tables(buffer, &mut intent, is_repeated)).await?;
+        let failures = Box::pin(self.alter_with_bypass(buffer, &mut intent, is_repeated)).await?;
         fault_injection::point(Fault::FollowAfterApply).await?;
         Box::pin(self.block_moved_tables(&intent, &failures)).await?;
         for (no, error) in &failures {
@@ -150,8 +151,8 @@ impl CdcTask<'_> {
     }
 
     /// Runs the intent's DDL, and returns the error for each table that the target cannot alter.
-    async fn alter_tables(
-        &mut self,
+    pub(super) async fn alter_tables(
+        &self,
         buffer: &mut ApplyBuffer<'_>,
         intent: &mut Intent,
         mut is_repeated: bool,
@@ -296,29 +297,18 @@ impl CdcTask<'_> {
 
     fn record_adoption(&self, buffer: &mut ApplyBuffer<'_>, no: TableNo, adoption: Adoption) {
         self.record_unverified(buffer, no, &adoption);
+        let known = Arc::clone(buffer.job_plan());
+        let history = &mut buffer.checkpoints.schema_mut().history;
+        adoption.update_history(no, known.tables.get(no.0 as usize), history);
         let Adoption {
             plan,
-            history,
             alteration,
             stale,
             ahead,
             statement,
             ..
         } = adoption;
-        let has_other_columns = buffer.plan(no).is_some_and(|known| {
-            let [old, new] = [known, &plan].map(|it| {
-                it.source
-                    .columns
-                    .iter()
-                    .map(|it| (&it.name, &it.native_type))
-            });
-            old.ne(new)
-        });
         let state = buffer.checkpoints.schema_mut();
-        if has_other_columns {
-            state.history.remove(&no);
-        }
-        state.history.extend(history.map(|it| (no, it)));
         state.ahead.extend(ahead.map(|it| (no, it)));
         let is_replanned = buffer
             .plan(no)

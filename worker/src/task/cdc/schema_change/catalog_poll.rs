@@ -25,6 +25,7 @@ use crate::task::verify::schema_check;
 /// unless that would take more than one part in [`POLL_DURATION_FACTOR`] of its time.
 const REVERSE_POLL_MIN: Duration = Duration::from_secs(5);
 const POLL_DURATION_FACTOR: u32 = 50;
+const LOCKED_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 impl CdcTask<'_> {
     /// Returns whether the source's schema must be polled before the change stream is opened.
@@ -46,13 +47,24 @@ impl CdcTask<'_> {
         let is_due = self.next_schema_poll.is_none_or(|due_at| {
             idle && spec.drift == DriftMode::Apply && due_at <= Instant::now()
         });
-        is_due && self.to == CdcStopPoint::Open && self.accepts_new_tables()
+        let reads_source = self.spool_end.is_none();
+        is_due && reads_source && self.to == CdcStopPoint::Open && self.accepts_new_tables()
     }
 
     /// Returns whether the job must pick up new source tables. A reload has a fixed table list.
     fn accepts_new_tables(&self) -> bool {
         let spec = &self.ctx.job.spec;
         spec.reload.is_none() && !spec.has_fixed_tables()
+    }
+
+    /// Delays a poll that would hold up all tables until the source has altered one. Returns whether it
+    /// did.
+    pub(crate) async fn delay_locked_poll(&mut self) -> Result<bool> {
+        let tracer = self.source.change_log()?.schema_tracing();
+        if self.poll_not_before <= Instant::now() && tracer.is_catalog_locked().await? {
+            self.poll_not_before = Instant::now() + LOCKED_RETRY_DELAY;
+        }
+        Ok(self.poll_not_before > Instant::now())
     }
 
     /// Polls the catalog. Returns whether the buffer must be reopened, after which the task polls again.

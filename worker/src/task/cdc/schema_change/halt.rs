@@ -139,7 +139,7 @@ impl CdcTask<'_> {
     pub(super) async fn await_ddl(&mut self, what: String) -> Result<()> {
         let is_continuous = self.to == CdcStopPoint::Open
             || (!self.strict() && self.ctx.plan()?.follow == FollowMode::Live);
-        if !is_continuous || self.checkpoint_when_idle {
+        if !is_continuous || self.checkpoints_when_idle {
             let mut error = Error::permanent(Code::SchemaDrift, what);
             error.failure = error
                 .failure

@@ -10,6 +10,7 @@ mod decision;
 mod halt;
 pub(super) mod hidden_data;
 pub(super) mod kept_definitions;
+mod long_alteration;
 mod new_cascades;
 pub(super) mod new_tables;
 pub(super) mod planning;

@@ -44,8 +44,7 @@ impl CdcTask<'_> {
     /// the error if that is not possible, or if it may show another writer on the target.
     pub(crate) async fn recover_table(&mut self, error: Error) -> Result<()> {
         let ctx = self.ctx;
-        let name = error.failure.table.clone();
-        if name.is_none() || error.class != ErrorClass::Permanent {
+        if error.failure.table.is_none() || error.class != ErrorClass::Permanent {
             return Err(error);
         }
         self.spool_end = None;
@@ -53,14 +52,7 @@ impl CdcTask<'_> {
         let Ok(mut buffer) = opening.await else {
             return Err(error);
         };
-        let found = (0u32..)
-            .map(TableNo)
-            .zip(buffer.plans())
-            .find(|(no, table)| {
-                Some(table.source.full_name()) == name
-                    && !buffer.pending().apart.aside.contains_key(no)
-            });
-        let Some((no, _)) = found else {
+        let Some(no) = buffer.failed_table(&error) else {
             return Err(error);
         };
         if Box::pin(self.follow_schema_change(&mut buffer, no)).await? {

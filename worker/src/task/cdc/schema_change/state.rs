@@ -65,6 +65,28 @@ pub(crate) struct Adoption {
     pub statement: String,
 }
 
+impl Adoption {
+    /// Records the table's new definition in `history`. `known` is its earlier plan.
+    pub(crate) fn update_history(
+        &self,
+        no: TableNo,
+        known: Option<&TablePlan>,
+        history: &mut SchemaHistory,
+    ) {
+        let has_other_columns = known.is_some_and(|known| {
+            let [old, new] = [known, &self.plan].map(|plan| {
+                let columns = plan.source.columns.iter();
+                columns.map(|column| (&column.name, &column.native_type))
+            });
+            old.ne(new)
+        });
+        if has_other_columns {
+            history.remove(&no);
+        }
+        history.extend(self.history.clone().map(|table| (no, table)));
+    }
+}
+
 impl SchemaState {
     pub(crate) fn parse(lanes: &BTreeMap<u32, String>) -> Result<Self> {
         let Some(text) = lanes.get(&SCHEMA_HISTORY_LANE) else {

@@ -11,16 +11,21 @@
 //! - Only the holder of the spool's fence appends. A spool is opened under the CDC fence, so a CDC
 //!   task that finds it closed knows that nothing reads the source on the job's behalf.
 
+pub(crate) mod bypass;
 mod frame;
 mod reader;
 pub(crate) mod retain_log;
 mod schema;
 mod writer;
 
+use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use async_trait::async_trait;
+use common::base::error_code::ErrorClass;
 use common::base::id::TableNo;
+use common::base::retry;
 use common::cdc::{LogOrder, Position};
 use common::plan::Plan;
 use common::schema::history::{SchemaHistory, SchemaTrace};
@@ -28,12 +33,17 @@ use connector_base::api::change_stream_and_applier::{
     ChangeEvent, SPOOL_HEAD_LANE, StoredCheckpoints,
 };
 use connector_base::{ChangeStream, Connector, Result, StreamRequest};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
+use tokio::time::sleep;
 
+use self::bypass::{Bypass, BypassRequest};
 use self::reader::SpoolReader;
-use self::schema::SpoolSchema;
+pub(crate) use self::schema::SpoolSchema;
+pub(crate) use self::writer::set_open;
 use self::writer::{SpoolHead, SpoolWriter};
 use crate::runtime::work_unit_context::TaskContext;
+use crate::task::cdc::apply::bypass_progress::BypassProgress;
 
 /// The way in which a replay ends, which is known once its reader has nearly got there.
 #[derive(Clone, Default)]
@@ -78,6 +88,8 @@ fn is_supported(ctx: &TaskContext) -> bool {
 ///
 /// With `appends`, the spool keeps growing during its replay. The stream ends with a schema change, or
 /// with an `Idle` event at the spool's end, after which the caller must commit and open another.
+///
+/// With `bypass_request`, a bypass that is ahead continues until the replay has caught up with it.
 pub(crate) async fn replay(
     ctx: &TaskContext,
     head: Option<&String>,
@@ -85,7 +97,8 @@ pub(crate) async fn replay(
     request: &StreamRequest,
     history: &SchemaHistory,
     appends: bool,
-) -> Result<Option<(Box<dyn ChangeStream>, SpoolEnd)>> {
+    bypass_request: Option<BypassRequest>,
+) -> Result<Option<Replay>> {
     if !is_open(head)? {
         return Ok(None);
     }
@@ -106,13 +119,46 @@ pub(crate) async fn replay(
             }
         });
     }
-    let end = SpoolEnd::default();
-    let stream = Replay {
+    let mut bypass = Bypass::new(ctx);
+    let is_ahead = bypass.stop(&request.after).await?;
+    if let Some(request) = bypass_request.filter(|_| is_ahead) {
+        bypass.start(request);
+    }
+    Ok(Some(Replay {
         reader: SpoolReader::open(ctx, request, history).await?,
         appending: Some(appending),
-        end: end.clone(),
-    };
-    Ok(Some((Box::new(stream), end)))
+        bypass,
+        end: SpoolEnd::default(),
+    }))
+}
+
+/// Appends the source's changes to the open spool and runs a bypass, until the caller drops the future.
+/// A permanent error is left to the CDC task, which meets it again.
+pub(crate) async fn append_with_bypass(
+    ctx: &TaskContext,
+    schema: SpoolSchema,
+    request: BypassRequest,
+) -> Infallible {
+    let mut bypass = Bypass::new(ctx);
+    bypass.start(request);
+    for attempt in 1..u16::MAX {
+        let appending = async {
+            let mut schema = schema.clone();
+            let mut writer = SpoolWriter::claim(ctx, &schema.request.after).await?;
+            let changes = writer.open_source(ctx, &mut schema).await?;
+            Box::pin(writer.append(ctx, schema, changes, &|_| {})).await
+        };
+        let cause = match appending.await {
+            Err(error) if error.class == ErrorClass::Transient => {
+                sleep(Duration::from_millis(retry::backoff_ms(attempt, 0))).await;
+                continue;
+            }
+            ended => ended.unwrap_or_else(|error| error.failure.what),
+        };
+        tracing::warn!(lease = %ctx.lease, "all tables wait for the one that is being altered, because spooling stopped at {cause}");
+        break;
+    }
+    std::future::pending().await
 }
 
 /// Takes the spool's fence and returns its end, if it is open. `stored` was read under the CDC fence.
@@ -151,10 +197,27 @@ pub(crate) async fn restart_at(
         .await
 }
 
-struct Replay {
+/// The changes of the spool, as the CDC task reads them.
+pub(crate) struct Replay {
     reader: SpoolReader,
     appending: Option<JoinSet<()>>,
+    bypass: Bypass,
     end: SpoolEnd,
+}
+
+impl Replay {
+    pub(crate) fn end(&self) -> SpoolEnd {
+        self.end.clone()
+    }
+
+    pub(crate) fn runs_bypass(&self) -> bool {
+        self.bypass.is_running()
+    }
+
+    /// Returns the progress of the bypass, which is final for every transaction that was delivered.
+    pub(crate) fn bypass_progress(&self) -> watch::Receiver<BypassProgress> {
+        self.bypass.progress()
+    }
 }
 
 #[async_trait]
@@ -162,9 +225,16 @@ impl ChangeStream for Replay {
     async fn next(&mut self) -> Result<ChangeEvent> {
         while self.end.0.get().is_none() {
             if let Some(event) = self.reader.next().await? {
-                if matches!(event, ChangeEvent::Drift(_)) {
-                    let trace = self.reader.trace.take();
-                    self.end.0.get_or_init(|| ReplayEnd::SchemaChange(trace));
+                match &event {
+                    ChangeEvent::Begin(origin) => self.bypass.stop_before(origin.order).await?,
+                    ChangeEvent::Idle { position } => {
+                        self.bypass.stop_before(position.order).await?
+                    }
+                    ChangeEvent::Drift(_) => {
+                        let trace = self.reader.trace.take();
+                        self.end.0.get_or_init(|| ReplayEnd::SchemaChange(trace));
+                    }
+                    ChangeEvent::Rows(_) | ChangeEvent::Commit { .. } => {}
                 }
                 return Ok(event);
             }

@@ -107,16 +107,26 @@ impl SpoolReader {
 
     /// Deletes the frames that the checkpoint `applied` covers.
     pub(super) async fn trim(&mut self, applied: LogOrder) -> Result<()> {
+        match self.pass_frames(applied) {
+            Some(below) => self.session.trim_spool(below).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Starts at a row that [`Self::pass_frames`] has returned for the reader's position.
+    pub(super) fn skip_rows_before(&mut self, row: u32) {
+        self.next_row = self.next_row.max(row);
+    }
+
+    /// Returns the row after the frames that `applied` covers, unless an earlier call has returned it.
+    pub(super) fn pass_frames(&mut self, applied: LogOrder) -> Option<u32> {
         let covered = self
             .untrimmed
             .iter()
             .take_while(|(order, _)| *order <= applied);
         let count = covered.count();
         let last = self.untrimmed.drain(..count).next_back();
-        match last {
-            Some((_, below)) => self.session.trim_spool(below).await,
-            None => Ok(()),
-        }
+        last.map(|(_, row)| row)
     }
 
     /// Tracks the position, and returns whether the event lies after the one that was requested.

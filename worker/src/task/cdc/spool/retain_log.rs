@@ -1,5 +1,6 @@
 //! The task that runs while no CDC task does. It reports how much of the change log the source
 //! retains, fails as soon as that log is lost, and moves it to the spool if the wait is long.
+//! During a table sync, it also runs the bypass.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -14,11 +15,13 @@ use connector_base::{Connector, Error, Result};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::bypass::{Bypass, BypassRequest};
 use super::schema::SpoolSchema;
-use super::writer::{SpoolHead, SpoolWriter};
+use super::writer::{SpoolHead, SpoolWriter, set_open};
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::apply::buffer::open_for_spooling;
-use crate::timers::SPOOL_DELAY;
+use crate::task::schema::create_foreign_keys::drop_acting_keys;
+use crate::timers::{BYPASS_DELAY, SPOOL_DELAY};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(limits::FOLLOW_LOG_STATE_MS);
 /// The interval before spooling starts, in which a small retention limit can fill quickly.
@@ -56,8 +59,11 @@ async fn retain(ctx: &TaskContext, source: &dyn Connector, task: &RetainLogTask)
         }
         warn(ctx, None);
     }
-    let started = Instant::now();
-    while may_spool && started.elapsed() < *SPOOL_DELAY {
+    let (started, runs_bypass) = (Instant::now(), bypass_request(ctx, task).is_some());
+    if runs_bypass {
+        sleep(*BYPASS_DELAY).await;
+    }
+    while may_spool && !runs_bypass && started.elapsed() < *SPOOL_DELAY {
         match measure(ctx, source, &task.from, &needed).await {
             Err(error) => return error,
             Ok(Some(log))
@@ -82,6 +88,12 @@ async fn retain(ctx: &TaskContext, source: &dyn Connector, task: &RetainLogTask)
     };
     let Err(error) = ended;
     error
+}
+
+fn bypass_request(ctx: &TaskContext, task: &RetainLogTask) -> Option<BypassRequest> {
+    let mut request = BypassRequest::for_sync(ctx, &task.from).filter(|_| task.runs_bypass)?;
+    request.waiting.extend(task.apart.aside.keys());
+    Some(request)
 }
 
 async fn find_spool_end(ctx: &TaskContext, needed: &watch::Sender<Needed>) -> Result<()> {
@@ -184,8 +196,13 @@ async fn spool(
     let (mut cdc_session, request, plan, history) =
         open_for_spooling(ctx, &task.from, &task.apart).await?;
     let mut writer = SpoolWriter::claim(ctx, &request.after).await?;
-    writer.announce(&mut *cdc_session).await?;
+    set_open(&mut *cdc_session, true).await?;
     drop(cdc_session);
+    let mut bypass = Bypass::new(ctx);
+    if let Some(request) = bypass_request(ctx, task) {
+        Box::pin(drop_acting_keys(ctx)).await?;
+        bypass.start(request);
+    }
     let mut schema = SpoolSchema::new(plan, request, history);
     let changes = writer.open_source(ctx, &mut schema).await?;
     let record = |position: &Position| {

@@ -46,10 +46,11 @@ impl TableAhead {
 }
 
 /// The plans and the schema history with which the writer reads the source.
-pub(super) struct SpoolSchema {
+#[derive(Clone)]
+pub(crate) struct SpoolSchema {
     pub plan: Arc<Plan>,
-    pub ahead: TablesAhead,
-    request: StreamRequest,
+    pub(super) ahead: TablesAhead,
+    pub(super) request: StreamRequest,
     history: SchemaHistory,
 }
 
@@ -67,7 +68,7 @@ pub(crate) fn is_superseded(
 
 impl SpoolSchema {
     /// Starts with the definitions at the checkpoint.
-    pub(super) fn new(plan: Arc<Plan>, request: StreamRequest, history: SchemaHistory) -> Self {
+    pub(crate) fn new(plan: Arc<Plan>, request: StreamRequest, history: SchemaHistory) -> Self {
         Self {
             plan,
             ahead: TablesAhead::new(),

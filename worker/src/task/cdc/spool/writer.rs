@@ -8,7 +8,8 @@ use common::base::id::TableNo;
 use common::cdc::Position;
 use common::stored;
 use connector_base::api::change_stream_and_applier::{
-    ChangeEvent, DdlEffect, SPOOL_HEAD_LANE, SPOOL_ROWS, SPOOL_SCHEMA_LANE, SchemaChangeEvent,
+    BYPASS_PROGRESS_LANE, ChangeEvent, DdlEffect, SPOOL_HEAD_LANE, SPOOL_ROWS, SPOOL_SCHEMA_LANE,
+    SchemaChangeEvent,
 };
 use connector_base::{ChangeStream, Error, Result, TargetApplier};
 use serde::{Deserialize, Serialize};
@@ -18,13 +19,15 @@ use super::frame::{Frame, SpooledEvent, SpooledTrace};
 use super::schema::{SpoolSchema, TablesAhead};
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::apply::buffer::spool_session;
+use crate::task::cdc::apply::bypass_progress::BypassProgress;
 use crate::task::cdc::row_transform::{ReplicatedTable, ReplicatedTables};
 use crate::task::cdc::stream_reader::BackgroundReader;
 
 const FRAME_BYTES: usize = 1 << 20;
 /// The approximate size of an event apart from its cells.
 const EVENT_BYTES: usize = 64;
-const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
+/// The bypass sees a change only once it is committed.
+const COMMIT_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum number of traces for one schema change. A trace may omit a table that is being altered.
 const TRACES_MAX: u32 = 3;
 
@@ -46,14 +49,16 @@ impl SpoolHead {
 
     /// Returns the end of the job's spool, if it has one, without taking a fence.
     pub(crate) async fn read_end(ctx: &TaskContext) -> Result<Option<Position>> {
-        let row = spool_session(ctx)
-            .await?
-            .read_spool(SPOOL_HEAD_LANE)
-            .await?;
+        let head = Self::read(&mut *spool_session(ctx).await?).await?;
+        Ok(head.map(|head| head.end))
+    }
+
+    async fn read(session: &mut dyn TargetApplier) -> Result<Option<SpoolHead>> {
+        let row = session.read_spool(SPOOL_HEAD_LANE).await?;
         let text = row
             .filter(|(no, _)| *no == SPOOL_HEAD_LANE)
             .map(|(_, text)| text);
-        Ok(SpoolHead::parse(text.as_ref())?.map(|head| head.end))
+        SpoolHead::parse(text.as_ref())
     }
 
     /// Commits the head, and `ahead` if it has changed.
@@ -72,6 +77,21 @@ impl SpoolHead {
         }
         session.commit(&lanes).await
     }
+}
+
+/// Opens the spool through a session that holds the CDC fence, or closes one that has had no writer
+/// since. Returns whether that is a change.
+pub(crate) async fn set_open(cdc_session: &mut dyn TargetApplier, is_open: bool) -> Result<bool> {
+    let mut head = SpoolHead::read(cdc_session).await?.unwrap_or(SpoolHead {
+        is_open: false,
+        next_row: SPOOL_ROWS.start,
+        end: Position::default(),
+    });
+    let is_change = std::mem::replace(&mut head.is_open, is_open) != is_open;
+    if is_change {
+        head.commit(cdc_session, None).await?;
+    }
+    Ok(is_change)
 }
 
 pub(crate) fn parse_tables_ahead(lanes: &BTreeMap<u32, String>) -> Result<TablesAhead> {
@@ -110,6 +130,8 @@ pub(super) struct SpoolWriter {
     committed: SpoolHead,
     /// The entries that an earlier writer has stored, until the source is opened.
     stored_ahead: TablesAhead,
+    /// Whether the job has ever had a bypass.
+    has_bypass_row: bool,
     frame: Frame,
     frame_bytes: usize,
     /// The tables whose rules hide data.
@@ -142,6 +164,7 @@ impl SpoolWriter {
             session,
             committed: head.clone(),
             stored_ahead: parse_tables_ahead(&lanes)?,
+            has_bypass_row: lanes.contains_key(&BYPASS_PROGRESS_LANE),
             frame: Frame::new(head.end.order),
             frame_bytes: 0,
             hidden: BTreeMap::new(),
@@ -155,14 +178,14 @@ impl SpoolWriter {
         &self.head.end
     }
 
-    /// Records that the spool is open, through a session that holds the CDC fence.
-    pub(crate) async fn announce(&mut self, cdc_session: &mut dyn TargetApplier) -> Result<()> {
-        self.head.commit(cdc_session, None).await
-    }
-
     /// Deletes all rows, which a checkpoint at `end` does not need.
     pub(crate) async fn close_at(&mut self, end: &Position) -> Result<()> {
         self.session.trim_spool(self.head.next_row).await?;
+        if self.has_bypass_row {
+            // After a resync, the stored position could lie ahead of the new one.
+            let cleared = BypassProgress::default().lane();
+            self.session.commit(&[cleared]).await?;
+        }
         self.head.end.clone_from(end);
         self.head.is_open = false;
         let cleared = (!self.stored_ahead.is_empty()).then(TablesAhead::new);

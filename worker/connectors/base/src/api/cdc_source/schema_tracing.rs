@@ -26,6 +26,9 @@ pub trait SchemaTracing: Send + Sync {
         spec: &JobSpec,
     ) -> Result<Option<(SchemaTrace, Inspection)>>;
 
+    /// Returns whether reading the catalog would wait for a table that is being altered.
+    async fn is_catalog_locked(&self) -> Result<bool>;
+
     /// Returns the first history of each table that `history` lacks and that still has its planned
     /// definition. Unlike a trace, it reads neither the whole catalog nor the change log.
     async fn identify_tables(
@@ -50,6 +53,10 @@ pub trait SchemaTracing: Send + Sync {
 
 #[async_trait]
 impl SchemaTracing for Unsupported {
+    async fn is_catalog_locked(&self) -> Result<bool> {
+        Ok(false)
+    }
+
     async fn trace_schema(
         &self,
         _: &StreamRequest,
