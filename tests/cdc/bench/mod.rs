@@ -6,7 +6,9 @@
 //! - lag: p99 replication lag with the same transactions at half the catch-up rate
 //! - latency: time from COMMIT on an idle source until the row is visible on the target, over 200
 //!   commits
+//! - `busy_table`: the lag of the other tables while a large one is altered or synced
 
+mod busy_table;
 mod load;
 mod native_replication;
 
