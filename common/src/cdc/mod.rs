@@ -276,6 +276,9 @@ pub enum CdcWarning {
     /// The tables and statements for which CDC waits until the user alters the target.
     #[error("waiting for DDL: {0}")]
     AwaitingDdl(String),
+    /// The tables of an alteration that takes long.
+    #[error("altering {0} on the target; the other tables keep flowing")]
+    Altering(String),
     /// An error that the task retries by itself.
     #[error("{0}")]
     Retrying(String),

@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 use std::pin::pin;
 
 use common::base::id::TableNo;
+use common::cdc::CdcWarning;
 use common::protocol::task::CdcStopPoint;
 use connector_base::api::change_stream_and_applier::SKIP_ALL_CHANGES;
+use connector_base::shared::preflight::check_result_builders::format_name_list;
 use connector_base::{Error, Result};
 use tokio::time::timeout;
 
@@ -42,6 +44,8 @@ impl CdcTask<'_> {
             return self.alter_tables(buffer, intent, is_repeated).await;
         };
         let schema = self.schema_after(buffer, intent).await?;
+        let altered = intent.values().filter(|table| table.alteration.is_some());
+        let names = Vec::from_iter(altered.map(|table| table.plan.source.full_name()));
         // Only the holder of the CDC fence may open the spool, and its session is about to be busy.
         let has_opened = buffer.table_editor().set_spool_open(true).await?;
         let (failures, has_spooled) = {
@@ -49,6 +53,10 @@ impl CdcTask<'_> {
             if let Ok(failures) = timeout(*BYPASS_DELAY, &mut altering).await {
                 (failures, false)
             } else {
+                let warning = Some(CdcWarning::Altering(format_name_list(&names)));
+                self.ctx
+                    .meter
+                    .update_cdc(|progress| progress.warning = warning);
                 // A replication slot has one reader at a time.
                 self.reader.iter().for_each(|reader| reader.abort());
                 tokio::select! {
