@@ -157,6 +157,12 @@ async fn flows_during_an_alteration(from: Engine, to: Engine) {
         .exec(&["ALTER TABLE memo ADD note int"])
         .await;
     assert_others_flow(&fixture, 1, &["INSERT INTO memo VALUES (2, 2, 2)"]).await;
+    fixture
+        .until("the name of the altered table", |status| {
+            let warning = status["follow"]["warning"].as_str().unwrap_or_default();
+            warning.starts_with("altering") && warning.contains("memo")
+        })
+        .await;
     restart_worker(&mut fixture, "w2", "").await;
     let changes = [
         "UPDATE memo SET note = 3",
@@ -209,6 +215,38 @@ async fn syncs_the_child_of_a_new_cascade(from: Engine, to: Engine) {
     until_in_sync(&fixture).await;
     fixture.drain_and_compare().await;
     fixture.complete().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_task_reports_altered_and_dropped_tables() {
+    let Some(fixture) = setup(Engine::Mariadb, Engine::Mariadb).start_idle().await else {
+        return;
+    };
+    let assignments = || async {
+        let events = fixture.cluster.events(JOB).await;
+        events
+            .iter()
+            .filter(|event| event["event"] == "task_assigned")
+            .count()
+    };
+    let before = assignments().await;
+    for (ddl, table, state) in [
+        ("RENAME TABLE memo TO note", "note", "streaming"),
+        ("DROP TABLE visit", "visit", "dropped"),
+    ] {
+        fixture.source.exec(&[ddl]).await;
+        let is_reported =
+            |status: &serde_json::Value| status["table_states"][table]["state"] == state;
+        fixture.until(ddl, is_reported).await;
+    }
+    fixture
+        .source
+        .exec(&["UPDATE note SET n = 2", "INSERT INTO mark VALUES (1)"])
+        .await;
+    until_marked(&fixture, 1).await;
+    assert_eq!(count(&fixture.target, "note WHERE n = 2").await, "1");
+    assert_eq!(assignments().await, before);
+    fixture.cancel().await;
 }
 
 /// The poll for new tables would wait for the lock.

@@ -28,6 +28,10 @@ const PERMISSIONS: &[(&str, Option<Role>)] = &[
         "/sterna.cluster.v1.Worker/UploadCatalogPage",
         Some(Role::Worker),
     ),
+    (
+        "/sterna.cluster.v1.Worker/ReportCheckpoint",
+        Some(Role::Worker),
+    ),
     ("/sterna.cluster.v1.Worker/FetchPlan", Some(Role::Worker)),
     (
         "/sterna.cluster.v1.Admin/FetchCredentials",

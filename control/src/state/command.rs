@@ -237,6 +237,11 @@ pub enum Command {
         index: u32,
         page: CatalogPage,
     },
+    /// Record the checkpoint of a continuous CDC task that keeps running.
+    RecordCheckpoint {
+        lease: Lease,
+        checkpoint: Box<common::cdc::Checkpoint>,
+    },
     /// Fail a job because planning found errors. No database has been changed.
     RefusePlan {
         job: JobId,

@@ -160,6 +160,9 @@ impl State {
             Command::Release { lease } => self.release(lease),
             Command::RecordTask { lease, result } => self.record_task(lease, result),
             Command::AdoptPlan { job, plan } => self.adopt_plan(job, *plan),
+            Command::RecordCheckpoint { lease, checkpoint } => {
+                self.record_running_checkpoint(lease, *checkpoint)
+            }
             Command::StageCatalogPage { lease, index, page } => {
                 self.stage_catalog_page(lease, index, page)
             }

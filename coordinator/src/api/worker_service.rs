@@ -57,7 +57,7 @@ impl WorkerService {
         &self,
         id: u64,
         uid: &str,
-        read: fn(&State, &Job) -> T,
+        read: impl Fn(&State, &Job) -> T,
     ) -> Result<T, Status> {
         let find = |state: &State| {
             state
@@ -127,6 +127,28 @@ impl v1::worker_server::Worker for WorkerService {
             .propose(Command::StageCatalogPage { lease, index, page })
             .await?;
         Ok(Response::new(v1::Empty {}))
+    }
+
+    async fn report_checkpoint(
+        &self,
+        request: Request<v1::ReportCheckpointRequest>,
+    ) -> Result<Response<v1::ReportCheckpointReply>, Status> {
+        let request = request.into_inner();
+        let lease = Lease::try_from(request.lease.ok_or(ConvertError::Missing("lease"))?)?;
+        let (id, uid) = (lease.job.0, &request.job_uid);
+        self.read_job(id, uid, |_, _| ()).await?;
+        let checkpoint = proto::from_json("checkpoint", &request.checkpoint)?;
+        self.shared
+            .propose(Command::RecordCheckpoint { lease, checkpoint })
+            .await?;
+        let reply = self.read_job(id, uid, |_, job| {
+            Some(v1::ReportCheckpointReply {
+                revision: job.revision,
+                task: proto::to_json(&job.units.leased_task(lease)?.kind),
+            })
+        });
+        let ended = || Status::aborted("the task has been replaced");
+        reply.await?.map(Response::new).ok_or_else(ended)
     }
 
     async fn fetch_job(

@@ -246,6 +246,13 @@ impl Worker for FakeWorkerService {
     ) -> Result<Response<v1::Empty>, Status> {
         Err(Status::out_of_range("the catalog must fit in one page"))
     }
+
+    async fn report_checkpoint(
+        &self,
+        _: Request<v1::ReportCheckpointRequest>,
+    ) -> Result<Response<v1::ReportCheckpointReply>, Status> {
+        Err(Status::aborted("a CDC task must end to report its tables"))
+    }
 }
 
 impl FakeWorkerService {

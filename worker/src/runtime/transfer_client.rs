@@ -7,10 +7,12 @@ use std::time::Duration;
 use common::base::error_code::{Code, Failure};
 use common::base::id::{JobId, JobUid, TableNo};
 use common::base::limits::CONTEXT_DEADLINE_MS;
+use common::cdc::Checkpoint;
 use common::plan::pagination::PlanPage;
 use common::plan::{Plan, TablePlan};
 use common::protocol::job_context::JobContext;
 use common::protocol::lease::Lease;
+use common::protocol::task::TaskKind;
 use common::schema::Catalog;
 use connector_base::{Error, Result};
 use proto::v1;
@@ -63,6 +65,24 @@ impl TransferClient {
         with_timeout(self.stub()?.upload_catalog_page(request))
             .await
             .map(drop)
+    }
+
+    /// Reports the checkpoint of a running CDC task. Returns the job's revision and the task after that,
+    /// or an error if the task does not continue.
+    pub(crate) async fn report_checkpoint(
+        &self,
+        lease: Lease,
+        uid: &JobUid,
+        checkpoint: &Checkpoint,
+    ) -> RpcResult<(u32, TaskKind)> {
+        let request = v1::ReportCheckpointRequest {
+            lease: Some(lease.into()),
+            job_uid: uid.to_string(),
+            checkpoint: proto::to_json(checkpoint),
+        };
+        let reply = with_timeout(self.stub()?.report_checkpoint(request)).await?;
+        let reply = reply.into_inner();
+        Ok((reply.revision, proto::from_json("task", &reply.task)?))
     }
 
     /// Fetches a job with the header of its plan.

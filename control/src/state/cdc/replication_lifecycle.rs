@@ -102,6 +102,39 @@ impl State {
         }
     }
 
+    /// Adopts the tables that a continuous CDC task reports, and starts the reloads that they need. A
+    /// stale table replaces the task by a sync.
+    pub(crate) fn record_running_checkpoint(
+        &mut self,
+        lease: Lease,
+        checkpoint: Checkpoint,
+    ) -> Result<Applied, Rejected> {
+        // The steps of a cutover follow the ends of tasks.
+        let is_cutting_over = self.cutover_owner(lease.job).is_some();
+        let job = self.job_mut(lease.job)?;
+        let task = job.units.leased_task(lease);
+        let task = task.filter(|task| task.kind.is_endless() && !is_cutting_over);
+        let (Some(task), WorkUnit::Task(no)) = (task, lease.unit) else {
+            return Err(Rejected::WrongState("the task must end".to_owned()));
+        };
+        let mut kind = task.kind.clone();
+        job.forget_abandoned_children();
+        if let Err(failure) = job.record_checkpoint(checkpoint) {
+            self.fail(lease.job, failure);
+            return Ok(Applied::Done);
+        }
+        if let TaskKind::Follow { apart, .. } = &mut kind {
+            *apart = job.tables.unreplicated();
+        }
+        let needs_sync = job.needs_sync();
+        job.units.set_task_kind(no, kind.clone());
+        self.log_position(lease.job, &kind);
+        if !needs_sync {
+            self.begin_reload(lease.job);
+        }
+        Ok(Applied::Done)
+    }
+
     /// Logs an event with the position that a CDC task reached.
     pub(crate) fn log_position(&mut self, id: JobId, kind: &TaskKind) {
         let job = &self.jobs[&id];

@@ -17,7 +17,7 @@ use self::partition_state::{Partition, PartitionSplit, PartitionStage};
 use self::task_state::{Task, TaskStage};
 use crate::record::{SharedVec, record_fields};
 use common::base::id::{PartitionNo, TableNo, TaskNo, WorkerId};
-use common::protocol::lease::Epoch;
+use common::protocol::lease::{Epoch, Lease, WorkUnit};
 use common::protocol::task::{PartitionRun, TaskKind};
 
 /// The work units of one job, numbered by their positions. A number is never used twice.
@@ -149,6 +149,14 @@ impl Units {
         let eligible = heads.filter(|(_, no)| is_eligible(*no, &self.tasks[no.0 as usize]));
         let (rank, no) = eligible.min()?;
         Some((rank, no, &self.tasks[no.0 as usize]))
+    }
+
+    /// Returns the task of a lease that is still current.
+    pub fn leased_task(&self, lease: Lease) -> Option<&Task> {
+        match lease.unit {
+            WorkUnit::Task(no) => self.check_lease(lease).ok().and(self.task(no)),
+            WorkUnit::Partition(_) => None,
+        }
     }
 
     /// Returns the tasks that are leased to a worker.

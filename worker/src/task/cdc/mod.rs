@@ -28,6 +28,7 @@ pub(super) mod source_failover;
 pub(super) mod spool;
 pub(super) mod start_position;
 mod stream_reader;
+mod table_reports;
 pub(super) mod table_swap;
 
 use std::collections::BTreeSet;
@@ -138,6 +139,31 @@ enum StreamExit {
 }
 
 pub(super) async fn run(
+    ctx: &TaskContext,
+    from: StartPosition,
+    to: CdcStopPoint,
+    mut unreplicated: UnreplicatedTables,
+    checkpoints_when_idle: bool,
+) -> Result<TaskResult> {
+    let mut ctx = ctx.clone();
+    loop {
+        let applying = apply_plan(&ctx, from.clone(), to, unreplicated, checkpoints_when_idle);
+        let result = Box::pin(applying).await?;
+        let next = match &result {
+            TaskResult::Followed(checkpoint) if to == CdcStopPoint::Open => {
+                Box::pin(table_reports::report(&ctx, checkpoint)).await?
+            }
+            _ => None,
+        };
+        let Some(next) = next else {
+            return Ok(result);
+        };
+        (ctx, unreplicated) = next;
+    }
+}
+
+/// Applies changes up to the stop position or, without one, until the leader's plan is out of date.
+async fn apply_plan(
     ctx: &TaskContext,
     from: StartPosition,
     to: CdcStopPoint,
@@ -456,9 +482,8 @@ impl<'a> CdcTask<'a> {
         }
     }
 
-    /// Returns whether the task must end to report altered, suspended or new tables, or the removal of
-    /// abandoned jobs, which the leader learns only from task results. A task with a stop position
-    /// continues to it instead.
+    /// Returns whether the leader must learn of altered, suspended or new tables, or of the removal of
+    /// abandoned jobs. A task with a stop position reports them with its result.
     fn must_report_tables(&self, buffer: &ApplyBuffer<'_>) -> bool {
         let found = &buffer.checkpoint().apart;
         let newly_suspended = found
