@@ -157,9 +157,9 @@ async fn alter(
     for _ in 0..2 {
         println!(
             "{}\n",
-            applier.alteration_sql(alteration).await?.join(";\n")
+            applier.ddl().alteration_sql(alteration).await?.join(";\n")
         );
-        applier.alter_tables(alteration).await?;
+        applier.ddl().alter_tables(alteration).await?;
         dumps.push(schema_dumps::dump(target).await);
     }
     assert_eq!(

@@ -7,7 +7,9 @@ use common::plan::TablePlan;
 use common::row::batch::RowBatch;
 use connector_base::{ApplierRequest, Connector, ReadRequest, TargetApplier};
 
-use crate::support::net_changes::{Cell, Row, batch_rows, no_changes, push_row, text};
+use crate::support::net_changes::{
+    ApplyNetChanges, Cell, Row, batch_rows, no_changes, push_row, text,
+};
 
 /// A batch size small enough to use the applier's code path for small batches.
 const SMALL_BATCH_ROWS: usize = 50;
@@ -66,48 +68,6 @@ pub async fn check_duplicate_deletes(
         .await
         .expect_err("only one matching row remains");
     assert_eq!(error.failure.code, Code::ReplayMismatch, "{error}");
-}
-
-/// Checks that the applier can alter table `(id, u, a, b)` into `t`, which adds column `c` with the
-/// value 7 in existing rows, and can create `t2 (id, x)`.
-pub async fn check_schema_additions(
-    target: &dyn Connector,
-    applier: &mut dyn TargetApplier,
-    before: &TablePlan,
-    (t, t2): (&TablePlan, &TablePlan),
-) {
-    let mut net = no_changes(0, 4, 1);
-    push_row(&mut net.inserts, &[text(1), text(1), text(1), None]);
-    applier.apply(net).await.expect("applied");
-    applier.commit(&[]).await.expect("committed");
-    // The second pass must be a no-op.
-    for _ in 0..2 {
-        let altered = applier.alter(Some(before), t).await;
-        altered.expect("altered");
-        applier.alter(None, t2).await.expect("created");
-    }
-    let columns = || t.source.copied_columns();
-    let row = columns().map(|column| match column.name.as_str() {
-        "b" => None,
-        "c" => text(8),
-        _ => text(2),
-    });
-    let mut net = no_changes(0, 5, 1);
-    push_row(&mut net.inserts, &row.collect::<Row>());
-    applier.apply(net).await.expect("applied");
-    let mut net = no_changes(1, 2, 1);
-    push_row(&mut net.inserts, &[text(2), text(2)]);
-    applier.apply(net).await.expect("applied");
-    applier.commit(&[]).await.expect("committed");
-    let target_rows = async |plan: &TablePlan| {
-        let target_rows = read_sorted(target, ReadRequest::target(plan)).await;
-        target_rows.expect("read")
-    };
-    let c = columns().position(|column| column.name == "c");
-    let c = c.expect("the change should be applied");
-    let held = target_rows(t).await.into_iter().map(|row| row[c].clone());
-    assert_eq!(held.collect::<Vec<Cell>>(), [text(7), text(8)]);
-    assert_eq!(target_rows(t2).await.len(), 1);
 }
 
 impl ApplyTableCase<'_> {

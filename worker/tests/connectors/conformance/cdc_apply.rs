@@ -19,7 +19,7 @@ use super::job_steps;
 use crate::support::concurrent_writers::write_block_work;
 use crate::support::interrupt_future::poll_at_most;
 use crate::support::net_changes::{
-    ExpectedTable, Row, XorShiftRng, batch_rows, no_changes, push_row, text,
+    ApplyNetChanges, ExpectedTable, Row, XorShiftRng, batch_rows, no_changes, push_row, text,
 };
 
 const TABLE: &str = "CREATE TABLE t (id INTEGER NOT NULL PRIMARY KEY, u VARCHAR(30) NOT NULL UNIQUE, \

@@ -11,7 +11,7 @@ use connector_base::{ApplierRequest, LeaseCheck, ReadRequest, Result, TargetAppl
 use super::apply_assertions::read_sorted;
 use super::backend::TestBackend;
 use super::fixture::ConformanceFixture;
-use crate::support::net_changes::{Row, no_changes, push_row, text};
+use crate::support::net_changes::{ApplyNetChanges, Row, no_changes, push_row, text};
 
 async fn start_applier(
     case: &ConformanceFixture<'_>,
@@ -63,7 +63,7 @@ pub async fn failed_batch_names_its_table_and_row(backend: &dyn TestBackend) {
     let mut first = three_tables("old", false);
     push_row(&mut first[1].inserts, &[text(777), None]);
     applier
-        .apply_batch(first, Some(&lanes))
+        .apply_changes(first.into_iter().map(Into::into).collect(), Some(&lanes))
         .await
         .expect("applied");
     applier.commit(&lanes).await.expect("committed");
@@ -81,7 +81,7 @@ pub async fn failed_batch_names_its_table_and_row(backend: &dyn TestBackend) {
     for (batch, row, is_mismatch) in failures {
         applier = start_applier(&case, 3, 1).await.expect("begun");
         let failed = applier
-            .apply_batch(batch, Some(&lanes))
+            .apply_changes(batch.into_iter().map(Into::into).collect(), Some(&lanes))
             .await
             .expect_err(row);
         let failure = &failed.error.failure;

@@ -18,7 +18,7 @@ use connector_base::{
 
 use super::fixture::ConformanceFixture;
 use super::job_steps;
-use crate::support::net_changes::{Row, batch_rows, push_row};
+use crate::support::net_changes::{ApplyNetChanges, Row, batch_rows, push_row};
 
 /// A CDC source and its copy.
 pub struct CdcPair<'a> {

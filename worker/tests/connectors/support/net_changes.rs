@@ -122,3 +122,15 @@ impl ExpectedTable {
         rows
     }
 }
+
+pub trait ApplyNetChanges {
+    /// Applies the changes of one table. Returns the keys of the partial updates that found no row.
+    async fn apply(&mut self, changes: NetChanges) -> connector_base::Result<Vec<Vec<Vec<u8>>>>;
+}
+
+impl ApplyNetChanges for dyn connector_base::TargetApplier + '_ {
+    async fn apply(&mut self, changes: NetChanges) -> connector_base::Result<Vec<Vec<Vec<u8>>>> {
+        let missing = self.apply_changes(vec![changes.into()], None).await?;
+        Ok(missing.into_values().flatten().collect())
+    }
+}

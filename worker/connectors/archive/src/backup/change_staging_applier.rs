@@ -17,14 +17,19 @@ use common::archive::StoredObject;
 use common::base::error_code::Code;
 use common::base::fault_injection::Fault;
 use common::base::id::{Millis, TableNo};
-use common::cdc::net_changes::NetChanges;
+use common::cdc::net_changes::{NetChanges, TableChanges};
 use common::cdc::{Checkpoint, Position};
 use common::plan::TablePlan;
+use common::plan::scope::RowPredicate;
 use common::protocol::lease::Epoch;
+use common::row::batch::RowBatch;
 use common::schema::Engine;
 use connector_base::api::change_stream_and_applier::{
-    StoredCheckpoints, TableSwap, parse_checkpoint,
+    ApplierDdl, BatchError, BatchResult, MissingRows, SpoolStore, StoredCheckpoints, SwapGuard,
+    TableSwap, parse_checkpoint,
 };
+use connector_base::api::foreign_key_row_search::RowSearch;
+use connector_base::api::table_alteration::SchemaAlteration;
 use connector_base::shared::fault_injection;
 use connector_base::{ApplierRequest, Error, Result, TargetApplier};
 use serde::{Deserialize, Serialize};
@@ -305,6 +310,30 @@ impl ArchiveApplier {
             .filter_map(|(no, record)| Some((no, record.snapshot?)))
             .collect())
     }
+
+    /// Buffers the changes of one table. Returns the keys of the rows that must be read again.
+    async fn stage_changes(&mut self, mut net: NetChanges) -> Result<Vec<Vec<Vec<u8>>>> {
+        // A row whose key changed is always reported as missing, without a lookup in the copy.
+        // Re-reading it from the source is safe because a full backup stores only the final state;
+        // see [`NetChanges`].
+        let mut missing = Vec::new();
+        if !net.strict {
+            let (moved, patches) = net.patches.into_iter().partition(|patch| patch.came);
+            net.patches = patches;
+            let moved: Vec<common::cdc::net_changes::RowPatch> = moved;
+            missing.extend(moved.into_iter().map(|patch| patch.key));
+        }
+        if let Some(writer) = &mut self.change_writer {
+            writer.push_changes(&net).await?;
+            return Ok(missing);
+        }
+        self.buffered_tables.insert(net.table);
+        staged_change_encoding::encode_changes(&net, &mut self.buffer);
+        if self.buffer.len() >= STAGED_OBJECT_BYTES {
+            self.flush().await?;
+        }
+        Ok(missing)
+    }
 }
 
 #[async_trait]
@@ -343,35 +372,37 @@ impl TargetApplier for ArchiveApplier {
         Ok(checkpoints)
     }
 
-    async fn apply(&mut self, net: NetChanges) -> Result<Vec<Vec<Vec<u8>>>> {
-        // A row whose key changed is always reported as missing, without a lookup in the copy.
-        // Re-reading it from the source is safe because a full backup stores only the final state;
-        // see [`NetChanges`].
-        let mut net = net;
-        let mut missing = Vec::new();
-        if !net.strict {
-            let (moved, patches) = net.patches.into_iter().partition(|patch| patch.came);
-            net.patches = patches;
-            let moved: Vec<common::cdc::net_changes::RowPatch> = moved;
-            missing.extend(moved.into_iter().map(|patch| patch.key));
-        }
-        if let Some(writer) = &mut self.change_writer {
-            writer.push_changes(&net).await?;
-            return Ok(missing);
-        }
-        self.buffered_tables.insert(net.table);
-        staged_change_encoding::encode_changes(&net, &mut self.buffer);
-        if self.buffer.len() >= STAGED_OBJECT_BYTES {
-            self.flush().await?;
+    async fn apply_changes(
+        &mut self,
+        batch: Vec<TableChanges>,
+        _: Option<&[(u32, String)]>,
+    ) -> BatchResult<MissingRows> {
+        let mut missing = MissingRows::new();
+        for net in batch.into_iter().map(TableChanges::into_net) {
+            let table = net.table;
+            let staged = self.stage_changes(net).await;
+            for key in staged.map_err(|error| BatchError::in_table(table, error))? {
+                missing.entry(table).or_default().push(key);
+            }
         }
         Ok(missing)
     }
 
-    async fn ended(&mut self, position: &Position, at: Millis) -> Result<()> {
+    fn has_postponed_rows(&self) -> bool {
+        false
+    }
+
+    /// A backup has no rows of other writers.
+    fn restrict(&mut self, _: TableNo, _: RowPredicate) {}
+
+    async fn search(&mut self, _: &RowSearch) -> Result<RowBatch> {
+        Err(unsupported("search rows by column value"))
+    }
+
+    fn end_source_transaction(&mut self, position: &Position, at: Millis) {
         if let Some(journal) = &mut self.change_writer {
             journal.end_transaction(position, at);
         }
-        Ok(())
     }
 
     async fn commit(&mut self, checkpoints: &[(u32, String)]) -> Result<()> {
@@ -409,18 +440,40 @@ impl TargetApplier for ArchiveApplier {
         Ok(())
     }
 
-    async fn alter(&mut self, _: Option<&TablePlan>, table: &TablePlan) -> Result<()> {
-        let table = table.source.full_name();
-        let what = format!("table {table} was altered on the source during the backup");
-        let mut error = Error::permanent(Code::SchemaDrift, what);
-        error.failure = error.failure.fix("create a new backup");
-        Err(error)
+    async fn check_writable(&mut self) -> Result<()> {
+        Ok(())
     }
 
-    async fn exchange(&mut self, _: &[TableSwap]) -> Result<()> {
-        let what = "table swaps are not supported in an archive";
-        Err(Error::permanent(Code::NotBuilt, what))
+    fn spool(&mut self) -> Option<&mut dyn SpoolStore> {
+        None
     }
+
+    fn ddl(&mut self) -> &mut dyn ApplierDdl {
+        self
+    }
+}
+
+#[async_trait]
+impl ApplierDdl for ArchiveApplier {
+    async fn alteration_sql(&mut self, _: &SchemaAlteration) -> Result<Vec<String>> {
+        Err(unsupported("alter tables in place"))
+    }
+
+    async fn alter_tables(&mut self, _: &SchemaAlteration) -> Result<()> {
+        Err(unsupported("alter tables in place"))
+    }
+
+    async fn swap_tables(&mut self, _: &[TableSwap], _: &dyn SwapGuard) -> Result<()> {
+        Err(unsupported("swap tables"))
+    }
+
+    async fn detach(&mut self, _: &TablePlan) -> Result<()> {
+        Ok(())
+    }
+}
+
+fn unsupported(action: &str) -> Error {
+    Error::permanent(Code::NotBuilt, format!("an archive cannot {action}"))
 }
 
 #[cfg(test)]

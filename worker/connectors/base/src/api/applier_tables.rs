@@ -37,14 +37,4 @@ impl ApplierTables {
         let current = |plan: &TablePlan| alteration.new_plan(plan).unwrap_or(plan).definitions();
         *self = ApplierTables::Owned(self.iter().map(current).collect());
     }
-
-    /// Replaces the first table that `is_same`, or else appends `table`.
-    pub fn replace(&mut self, is_same: impl Fn(&TablePlan) -> bool, table: &TablePlan) {
-        let mut tables = std::mem::replace(self, ApplierTables::Owned(Vec::new())).into_vec();
-        match tables.iter().position(is_same) {
-            Some(index) => tables[index].clone_from(table),
-            None => tables.push(table.clone()),
-        }
-        *self = ApplierTables::Owned(tables);
-    }
 }

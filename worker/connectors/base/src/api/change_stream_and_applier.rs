@@ -9,7 +9,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use common::base::error_code::Code;
 use common::base::id::{JobUid, Millis, PartitionNo, TableNo, TaskNo};
-use common::cdc::net_changes::{NetChanges, TableChanges};
+use common::cdc::net_changes::TableChanges;
 use common::cdc::{ChangeBatch, Checkpoint, LogOrder, Position};
 use common::plan::TablePlan;
 use common::plan::scope::RowPredicate;
@@ -382,7 +382,7 @@ impl From<BatchError> for Error {
     }
 }
 
-/// Applies changes to a target. The call order is `begin, (apply* (commit | rollback))*`.
+/// Applies changes to a target. The call order is `begin, (apply_changes* (commit | rollback))*`.
 ///
 /// After any error the applier must be dropped. The next applier's `begin` reads which changes were
 /// committed.
@@ -392,70 +392,34 @@ pub trait TargetApplier: Send {
     /// returns the stored checkpoints.
     async fn begin(&mut self) -> Result<StoredCheckpoints>;
 
-    /// Applies all changes or fails, starting a transaction if none is open. In non-strict mode,
-    /// returns the keys of partial updates that matched no row.
-    async fn apply(&mut self, changes: NetChanges) -> Result<Vec<Vec<Vec<u8>>>>;
-
-    /// Applies the changes of several tables, in order, like [`TargetApplier::apply`].
+    /// Applies the changes of several tables in order, or fails, starting a transaction if none is
+    /// open. Returns the keys of non-strict partial updates that matched no row. A database keeps the
+    /// values of the columns that only the target has. A batch with updates lists each table at most
+    /// once.
     ///
     /// `checkpoints` announces the argument of a [`TargetApplier::commit`] that follows
     /// immediately, so that the applier can write them in the same round trip.
-    async fn apply_batch(
-        &mut self,
-        batch: Vec<NetChanges>,
-        checkpoints: Option<&[(u32, String)]>,
-    ) -> BatchResult<MissingRows> {
-        let _ = checkpoints;
-        let mut missing = MissingRows::new();
-        for changes in batch {
-            let table = changes.table;
-            let applied = self.apply(changes).await;
-            for key in applied.map_err(|error| BatchError::in_table(table, error))? {
-                missing.entry(table).or_default().push(key);
-            }
-        }
-        Ok(missing)
-    }
-
-    /// Like [`TargetApplier::apply_batch`], with updates. A database keeps the values of the columns
-    /// that only the target has. A batch with updates lists each table at most once.
     async fn apply_changes(
         &mut self,
         batch: Vec<TableChanges>,
         checkpoints: Option<&[(u32, String)]>,
-    ) -> BatchResult<MissingRows> {
-        let batch = batch.into_iter().map(TableChanges::into_net).collect();
-        self.apply_batch(batch, checkpoints).await
-    }
+    ) -> BatchResult<MissingRows>;
 
     /// Returns whether rows of [partial](TableChanges::is_partial) changes wait for the commit, which
     /// fails unless their unique values are free by then.
-    fn has_postponed_rows(&self) -> bool {
-        false
-    }
+    fn has_postponed_rows(&self) -> bool;
 
     /// Hides the rows of a table that do not satisfy `scope` from all deletes and updates. Must
     /// precede the table's first change.
-    fn restrict(&mut self, table: TableNo, scope: RowPredicate) {
-        let _ = (table, scope);
-    }
+    fn restrict(&mut self, table: TableNo, scope: RowPredicate);
 
     /// Returns the matching target rows, including this applier's uncommitted changes, in the value
     /// format used for writing.
-    async fn search(&mut self, search: &RowSearch) -> Result<RowBatch> {
-        let _ = search;
-        Err(Error::permanent(
-            Code::NotBuilt,
-            "this target does not support searching rows by column value",
-        ))
-    }
+    async fn search(&mut self, search: &RowSearch) -> Result<RowBatch>;
 
     /// Marks the end of a source transaction. Called only for incremental backups, which store each
     /// transaction separately.
-    async fn ended(&mut self, position: &Position, at: Millis) -> Result<()> {
-        let _ = (position, at);
-        Ok(())
-    }
+    fn end_source_transaction(&mut self, position: &Position, at: Millis);
 
     /// Verifies that this applier still holds the fence, writes the given lanes' checkpoints as the
     /// last statements, and commits.
@@ -465,80 +429,65 @@ pub trait TargetApplier: Send {
 
     /// Fails if the session is lost or its server has become read-only. Writes nothing, and runs
     /// outside a transaction.
-    async fn check_writable(&mut self) -> Result<()> {
-        Ok(())
+    async fn check_writable(&mut self) -> Result<()>;
+
+    /// Returns the spool, or `None` if the target has none.
+    fn spool(&mut self) -> Option<&mut dyn SpoolStore>;
+
+    fn ddl(&mut self) -> &mut dyn ApplierDdl;
+}
+
+impl dyn TargetApplier + '_ {
+    /// Returns the spool of a target that is known to have one.
+    pub fn require_spool(&mut self) -> Result<&mut dyn SpoolStore> {
+        let missing = || Error::permanent(Code::NotBuilt, "this target has no spool");
+        self.spool().ok_or_else(missing)
     }
 
-    /// Adds the spool row `no`, starting a transaction if none is open. `text` needs no quoting.
-    async fn append_spool(&mut self, no: u32, text: &str) -> Result<()> {
-        let _ = (no, text);
-        Err(Error::permanent(Code::NotBuilt, "this target has no spool"))
+    /// Like [`SpoolStore::read`]. A target without a spool has no rows.
+    pub async fn read_spool(&mut self, from: u32) -> Result<Option<(u32, String)>> {
+        match self.spool() {
+            Some(spool) => spool.read(from).await,
+            None => Ok(None),
+        }
     }
+}
 
-    /// Returns the committed spool row with the lowest number from `from` on. Needs no `begin`.
-    async fn read_spool(&mut self, from: u32) -> Result<Option<(u32, String)>> {
-        let _ = from;
-        Ok(None)
-    }
+/// The numbered rows in which a target stores the source's change log, in its applier's session.
+#[async_trait]
+pub trait SpoolStore: Send {
+    /// Adds the row `no`, starting a transaction if none is open. `text` needs no quoting.
+    async fn append(&mut self, no: u32, text: &str) -> Result<()>;
 
-    /// Deletes the spool rows numbered less than `below`. Needs no `begin`, and runs outside a
-    /// transaction.
-    async fn trim_spool(&mut self, below: u32) -> Result<()> {
-        let _ = below;
-        Ok(())
-    }
+    /// Returns the committed row with the lowest number from `from` on. Needs no `begin`.
+    async fn read(&mut self, from: u32) -> Result<Option<(u32, String)>>;
 
-    /// Alters a target table from `before` to `table`: adds a column (or creates the table),
-    /// updates changed defaults, and drops changed indexes and foreign keys without creating new
-    /// ones. Idempotent; runs outside a transaction.
-    async fn alter(&mut self, before: Option<&TablePlan>, table: &TablePlan) -> Result<()>;
+    /// Deletes the rows numbered less than `below`. Needs no `begin`, and runs outside a transaction.
+    async fn trim(&mut self, below: u32) -> Result<()>;
+}
 
-    /// Returns the statements that [`TargetApplier::alter_tables`] would run now. Modifies nothing.
-    async fn alteration_sql(&mut self, alteration: &SchemaAlteration) -> Result<Vec<String>> {
-        let _ = alteration;
-        Err(Error::permanent(
-            Code::NotBuilt,
-            "this target cannot alter tables in place",
-        ))
-    }
+/// The schema changes that an applier makes in its own session, outside a transaction.
+#[async_trait]
+pub trait ApplierDdl: Send {
+    /// Returns the statements that [`ApplierDdl::alter_tables`] would run now. Modifies nothing.
+    async fn alteration_sql(&mut self, alteration: &SchemaAlteration) -> Result<Vec<String>>;
 
     /// Alters tables in place, and keeps what only the target has. Skips the changes that the target
     /// already has, so it is idempotent unless a name is both freed and taken. Creates no secondary
-    /// index or foreign key. Runs outside a transaction.
+    /// index or foreign key.
     ///
     /// Fails with [`Code::TargetDiffers`] if an object that only the target has blocks the change. Any other
     /// permanent error means that the target cannot make the change in place.
-    async fn alter_tables(&mut self, alteration: &SchemaAlteration) -> Result<()> {
-        let _ = alteration;
-        Err(Error::permanent(
-            Code::NotBuilt,
-            "this target cannot alter tables in place",
-        ))
-    }
+    async fn alter_tables(&mut self, alteration: &SchemaAlteration) -> Result<()>;
 
-    /// Swaps reloaded staging tables in for the live tables. Readers see the old table until the
-    /// swap; afterwards, foreign keys and views refer to the new one.
+    /// Swaps reloaded staging tables in for the live tables, whose final rows `guard` examines. Readers
+    /// see the old table until the swap; afterwards, foreign keys and views refer to the new one.
     ///
-    /// Idempotent: a staging table that no longer exists was already swapped. Runs outside a
-    /// transaction.
-    async fn exchange(&mut self, tables: &[TableSwap]) -> Result<()>;
+    /// Idempotent: a staging table that no longer exists was already swapped.
+    async fn swap_tables(&mut self, tables: &[TableSwap], guard: &dyn SwapGuard) -> Result<()>;
 
-    /// Like [`TargetApplier::exchange`], but lets `guard` examine the final rows of the live tables.
-    async fn exchange_guarded(
-        &mut self,
-        tables: &[TableSwap],
-        guard: Option<&dyn SwapGuard>,
-    ) -> Result<()> {
-        let _ = guard;
-        self.exchange(tables).await
-    }
-
-    /// Detaches a table partition from its parent, on engines where partitions are tables.
-    /// Idempotent; runs outside a transaction.
-    async fn detach(&mut self, partition: &TablePlan) -> Result<()> {
-        let _ = partition;
-        Ok(())
-    }
+    /// Detaches a table partition from its parent, on engines where partitions are tables. Idempotent.
+    async fn detach(&mut self, partition: &TablePlan) -> Result<()>;
 }
 
 /// A reloaded staging table and the live table that it replaces.

@@ -5,7 +5,7 @@ use common::base::remedy::Remedy;
 use common::plan::TablePlan;
 use common::schema::difference::{Backfill, TableChange, TableDifference};
 use common::schema::history::RenamedLabel;
-use common::schema::{Column, ColumnDefault, Engine, SchemaObject};
+use common::schema::{Column, ColumnDefault, SchemaObject};
 use serde::{Deserialize, Serialize};
 
 use super::error::{Error, Result};
@@ -175,28 +175,6 @@ pub struct SchemaAlteration {
 }
 
 impl SchemaAlteration {
-    /// Returns the changes of [`crate::TargetApplier::alter`], which neither lose nor reject a row.
-    pub fn additive(engine: Engine, before: &TablePlan, after: &TablePlan) -> Self {
-        let mut difference = TableDifference::by_name(engine, &before.target, &after.target);
-        difference.changes.retain(|change| {
-            !change.may_reject_rows()
-                && !matches!(
-                    change,
-                    TableChange::DropColumn(_)
-                        | TableChange::PrimaryKey
-                        | TableChange::Partitioning
-                )
-        });
-        Self {
-            tables: vec![TableAlteration::new(
-                before.clone(),
-                after.clone(),
-                difference,
-            )],
-            ..Self::default()
-        }
-    }
-
     /// Returns the new plan of a table, if the alteration covers it.
     pub fn new_plan(&self, plan: &TablePlan) -> Option<&TablePlan> {
         let is_same = |table: &&TableAlteration| {

@@ -9,7 +9,6 @@ use common::base::id::TableNo;
 use common::base::limits;
 use common::plan::TablePlan;
 use common::row::batch::RowBatch;
-use common::schema::Engine;
 use connector_base::api::applier_tables::ApplierTables;
 use connector_base::api::change_stream_and_applier::SwapGuard;
 use connector_base::api::foreign_key_row_search::{RowSearch, find_table_plan};
@@ -165,24 +164,6 @@ impl ApplyBackend for MysqlApplyEngine {
             .await
     }
 
-    async fn alter(
-        &mut self,
-        session: MysqlSession,
-        before: Option<&TablePlan>,
-        table: &TablePlan,
-    ) -> Result<MysqlSession> {
-        if let Some(before) = before {
-            let alteration = SchemaAlteration::additive(Engine::Mysql, before, table);
-            return Ok(self.alter_tables(session, &alteration, false).await?.0);
-        }
-        self.tables
-            .replace(|plan| plan.target.place() == table.target.place(), table);
-        let mut ddl =
-            MysqlDdlSession::from_load_session(session, self.work.current.clone()).await?;
-        alter_table::create_table(&mut ddl, &self.host.database, table).await?;
-        Ok(ddl.session)
-    }
-
     async fn alter_tables(
         &mut self,
         session: MysqlSession,
@@ -208,19 +189,15 @@ impl ApplyBackend for MysqlApplyEngine {
         &mut self,
         session: MysqlSession,
         tables: &[TableSwap],
-    ) -> Result<MysqlSession> {
-        self.swap_guarded(session, tables, None).await
-    }
-
-    async fn swap_guarded(
-        &mut self,
-        session: MysqlSession,
-        tables: &[TableSwap],
-        guard: Option<&dyn SwapGuard>,
+        guard: &dyn SwapGuard,
     ) -> Result<MysqlSession> {
         let mut at = MysqlDdlSession::from_load_session(session, self.work.current.clone()).await?;
         reload_table_swap::swap_tables(&mut at, &self.host.database, tables, &self.tables, guard)
             .await?;
         Ok(at.session)
+    }
+
+    async fn detach(&mut self, _: &mut MysqlSession, _: &TablePlan) -> Result<()> {
+        Ok(())
     }
 }

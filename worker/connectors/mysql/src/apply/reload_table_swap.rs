@@ -39,7 +39,7 @@ pub(super) async fn swap_tables(
     database: &str,
     tables: &[TableSwap],
     plans: &[TablePlan],
-    guard: Option<&dyn SwapGuard>,
+    guard: &dyn SwapGuard,
 ) -> Result<()> {
     // A refusal must precede the removal of any write block.
     for swap in tables {
@@ -168,20 +168,18 @@ async fn drop_replaced_tables(
     database: &str,
     tables: &[TableSwap],
     plans: &[TablePlan],
-    guard: Option<&dyn SwapGuard>,
+    guard: &dyn SwapGuard,
 ) -> Result<()> {
     for (index, swap) in tables.iter().enumerate() {
         let old = qualified_old_name(database, index, swap);
         // MariaDB cannot rename a locked table, and renaming it back would lose newer writes.
-        if let Some(guard) = guard {
-            let (schema, name) = (old_database_name(database, swap), old_table_name(index));
-            if let Some(copy) = guard.check_replaced(swap, &schema, &name).await? {
-                let live_schema = quote_ident(database_of(database, &swap.table.target));
-                let copy = format!("{live_schema}.{}", quote_ident(&copy));
-                ddl.run_ddl(&format!("DROP TABLE IF EXISTS {copy}")).await?;
-                ddl.run_ddl(&format!("CREATE TABLE {copy} AS SELECT * FROM {old}"))
-                    .await?;
-            }
+        let (schema, name) = (old_database_name(database, swap), old_table_name(index));
+        if let Some(copy) = guard.check_replaced(swap, &schema, &name).await? {
+            let live_schema = quote_ident(database_of(database, &swap.table.target));
+            let copy = format!("{live_schema}.{}", quote_ident(&copy));
+            ddl.run_ddl(&format!("DROP TABLE IF EXISTS {copy}")).await?;
+            ddl.run_ddl(&format!("CREATE TABLE {copy} AS SELECT * FROM {old}"))
+                .await?;
         }
         ddl.run_ddl(&format!("DROP TABLE IF EXISTS {old}")).await?;
         // Referencing foreign keys followed the rename of the old table. Renaming the new table to

@@ -12,7 +12,6 @@ use common::base::error_code::Code;
 use common::base::id::TableNo;
 use common::plan::TablePlan;
 use common::row::batch::RowBatch;
-use common::schema::Engine;
 use common::schema::ported_object::ON_UPDATE_TRIGGER_PREFIX;
 use connector_base::api::applier_tables::ApplierTables;
 use connector_base::api::change_stream_and_applier::SwapGuard;
@@ -204,27 +203,6 @@ impl ApplyBackend for PostgresApplier {
         target_write_detection::transaction_writes_sql(session, names)
     }
 
-    async fn alter(
-        &mut self,
-        session: PgSession,
-        before: Option<&TablePlan>,
-        table: &TablePlan,
-    ) -> Result<PgSession> {
-        if let Some(before) = before {
-            let alteration = SchemaAlteration::additive(Engine::Postgres, before, table);
-            return Ok(self.alter_tables(session, &alteration, false).await?.0);
-        }
-        self.tables
-            .replace(|plan| plan.target.place() == table.target.place(), table);
-        let mut ddl = self.ddl_session(session, table.keeps_definition());
-        let mut table = table.definitions();
-        if self.fires_triggers {
-            table.target.foreign_keys.clear();
-        }
-        alter_table::create_table(&mut ddl, &table, &self.tables).await?;
-        Ok(ddl.session)
-    }
-
     async fn alter_tables(
         &mut self,
         session: PgSession,
@@ -245,15 +223,11 @@ impl ApplyBackend for PostgresApplier {
         Ok((ddl.session, statements))
     }
 
-    async fn swap_tables(&mut self, session: PgSession, tables: &[TableSwap]) -> Result<PgSession> {
-        self.swap_guarded(session, tables, None).await
-    }
-
-    async fn swap_guarded(
+    async fn swap_tables(
         &mut self,
         session: PgSession,
         tables: &[TableSwap],
-        guard: Option<&dyn SwapGuard>,
+        guard: &dyn SwapGuard,
     ) -> Result<PgSession> {
         let same_engine = tables.iter().any(|swap| swap.table.keeps_definition());
         let mut at = self.ddl_session(session, same_engine);

@@ -69,12 +69,12 @@ struct PostSwapStatements {
 }
 
 /// Replaces target tables with their staging tables. `plans` lists all tables of the job. Implements
-/// `TargetApplier::exchange`.
+/// `ApplierDdl::swap_tables`.
 pub(super) async fn swap_tables(
     ddl: &mut DdlSession,
     tables: &[TableSwap],
     plans: &[TablePlan],
-    guard: Option<&dyn SwapGuard>,
+    guard: &dyn SwapGuard,
 ) -> Result<()> {
     let mut pending = Vec::new();
     for swap in tables {
@@ -88,14 +88,12 @@ pub(super) async fn swap_tables(
         return Ok(());
     }
     begin_and_cancel_autovacuum(ddl, &pending).await?;
-    if let Some(guard) = guard {
-        for swap in &pending {
-            let live = sql_builder::qualified_table_name(&swap.table.target, &ddl.schema);
-            if guard.covers(swap) && relation_oid(&mut ddl.session, &live).await?.is_some() {
-                ddl.execute(&format!("LOCK TABLE {live} IN SHARE MODE"))
-                    .await?;
-                guard.check_locked(swap).await?;
-            }
+    for swap in &pending {
+        let live = sql_builder::qualified_table_name(&swap.table.target, &ddl.schema);
+        if guard.covers(swap) && relation_oid(&mut ddl.session, &live).await?.is_some() {
+            ddl.execute(&format!("LOCK TABLE {live} IN SHARE MODE"))
+                .await?;
+            guard.check_locked(swap).await?;
         }
     }
     let kept = detach_target_only(ddl, &pending, plans).await?;

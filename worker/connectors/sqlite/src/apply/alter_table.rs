@@ -42,7 +42,7 @@ pub(super) async fn alteration_sql(
 }
 
 /// Returns an empty list if the table does not exist.
-pub(super) async fn column_names(session: &mut SqliteSession, table: &str) -> Result<Vec<String>> {
+async fn column_names(session: &mut SqliteSession, table: &str) -> Result<Vec<String>> {
     pragma_names(session, "table_xinfo", table).await
 }
 

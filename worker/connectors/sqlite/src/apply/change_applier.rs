@@ -8,15 +8,15 @@ use std::path::{Path, PathBuf};
 use async_trait::async_trait;
 use common::base::error_code::Code;
 use common::base::fault_injection::Fault;
-use common::base::id::TableNo;
+use common::base::id::{Millis, TableNo};
 use common::base::limits;
-use common::cdc::net_changes::{NetChanges, TableChanges};
+use common::cdc::Position;
+use common::cdc::net_changes::TableChanges;
 use common::plan::TablePlan;
 use common::plan::scope::RowPredicate;
 use common::row::batch::RowBatch;
-use common::schema::Engine;
 use connector_base::api::change_stream_and_applier::{
-    BatchResult, MissingRows, StoredCheckpoints, SwapGuard,
+    ApplierDdl, BatchResult, MissingRows, SpoolStore, StoredCheckpoints, SwapGuard,
 };
 use connector_base::api::foreign_key_row_search::RowSearch;
 use connector_base::api::table_alteration::SchemaAlteration;
@@ -30,7 +30,6 @@ use super::update_target::SqliteUpdateTarget;
 use super::{alter_table, foreign_key_row_lookup, reload_table_swap};
 use crate::connection::session::{OpenMode, SqliteSession, args};
 use crate::cutover::write_block_and_sequences;
-use crate::ddl::schema_tasks::create_table_sql;
 use crate::load::{metadata_tables, time_notation, trigger_suppression};
 
 /// Opens an applier session without modifying the database.
@@ -233,11 +232,6 @@ impl TargetApplier for SqliteApplier {
         Ok(checkpoints)
     }
 
-    async fn apply(&mut self, changes: NetChanges) -> Result<Vec<Vec<Vec<u8>>>> {
-        let missing = self.apply_changes(vec![changes.into()], None).await?;
-        Ok(missing.into_values().flatten().collect())
-    }
-
     fn has_postponed_rows(&self) -> bool {
         !self.postponed.is_empty()
     }
@@ -280,32 +274,23 @@ impl TargetApplier for SqliteApplier {
         Ok(())
     }
 
-    async fn alter(&mut self, before: Option<&TablePlan>, table: &TablePlan) -> Result<()> {
-        if let Some(before) = before {
-            return self
-                .alter_tables(&SchemaAlteration::additive(Engine::Sqlite, before, table))
-                .await;
-        }
-        if alter_table::column_names(&mut self.session, &table.target.name)
-            .await?
-            .is_empty()
-        {
-            self.run_ddl(&[create_table_sql(&table.target)]).await?;
-        }
-        if self
-            .work
-            .tables
-            .iter()
-            .all(|other| other.source.name != table.source.name)
-        {
-            let mut table = table.clone();
-            time_notation::sample(&mut self.session, &mut table).await?;
-            self.table_appliers.push(SqliteTableApplier::new(&table));
-            self.work.tables.push(table);
-        }
+    fn end_source_transaction(&mut self, _: &Position, _: Millis) {}
+
+    async fn check_writable(&mut self) -> Result<()> {
         Ok(())
     }
 
+    fn spool(&mut self) -> Option<&mut dyn SpoolStore> {
+        None
+    }
+
+    fn ddl(&mut self) -> &mut dyn ApplierDdl {
+        self
+    }
+}
+
+#[async_trait]
+impl ApplierDdl for SqliteApplier {
     async fn alteration_sql(&mut self, alteration: &SchemaAlteration) -> Result<Vec<String>> {
         alter_table::alteration_sql(&mut self.session, alteration).await
     }
@@ -324,28 +309,18 @@ impl TargetApplier for SqliteApplier {
         Ok(())
     }
 
-    async fn exchange(&mut self, tables: &[TableSwap]) -> Result<()> {
-        self.exchange_guarded(tables, None).await
-    }
-
-    async fn exchange_guarded(
-        &mut self,
-        tables: &[TableSwap],
-        guard: Option<&dyn SwapGuard>,
-    ) -> Result<()> {
+    async fn swap_tables(&mut self, tables: &[TableSwap], guard: &dyn SwapGuard) -> Result<()> {
         self.rollback().await?;
         self.begin_write().await?;
         let exchanged = async {
             self.confirm_fence().await?;
             fault_injection::point(Fault::JoinMidway).await?;
             self.work.current.still_ours().await?;
-            if let Some(guard) = guard {
-                for swap in tables {
-                    if guard.covers(swap)
-                        && reload_table_swap::is_pending(&mut self.session, swap).await?
-                    {
-                        guard.check_locked(swap).await?;
-                    }
+            for swap in tables {
+                if guard.covers(swap)
+                    && reload_table_swap::is_pending(&mut self.session, swap).await?
+                {
+                    guard.check_locked(swap).await?;
                 }
             }
             reload_table_swap::swap_tables(&mut self.session, tables, &self.work.tables).await
@@ -357,5 +332,9 @@ impl TargetApplier for SqliteApplier {
                 Err(error)
             }
         }
+    }
+
+    async fn detach(&mut self, _: &TablePlan) -> Result<()> {
+        Ok(())
     }
 }

@@ -43,6 +43,7 @@ impl TableEditor<'_, '_> {
                 .applier
                 .lock()
                 .await
+                .ddl()
                 .detach(&plans[no.0 as usize])
                 .await?;
         }
@@ -96,7 +97,7 @@ impl TableEditor<'_, '_> {
         let mut applier = self.session.applier.lock().await;
         let altered = ctx
             .meter
-            .timed(WaitOn::Target, applier.alter_tables(request))
+            .timed(WaitOn::Target, applier.ddl().alter_tables(request))
             .await;
         drop(applier);
         match altered {
@@ -118,6 +119,7 @@ impl TableEditor<'_, '_> {
             .applier
             .lock()
             .await
+            .ddl()
             .alteration_sql(request)
             .await
     }
@@ -155,7 +157,7 @@ impl TableEditor<'_, '_> {
     /// Replaces target tables with their reloaded copies.
     pub(crate) async fn swap(&mut self, tables: &[TableSwap], guard: &dyn SwapGuard) -> Result<()> {
         let mut applier = self.session.applier.lock().await;
-        applier.exchange_guarded(tables, Some(guard)).await
+        applier.ddl().swap_tables(tables, guard).await
     }
 
     /// Records that the reloaded copies are in place and resumes their replication.

@@ -378,7 +378,7 @@ impl<'a> ApplyBuffer<'a> {
         if self.keeps_transactions {
             self.flush().await?;
             let mut applier = self.session.applier.lock().await;
-            applier.ended(&position, committed_at).await?;
+            applier.end_source_transaction(&position, committed_at);
         }
         self.checkpoints.record_transaction(position, committed_at);
         Ok(())

@@ -61,7 +61,8 @@ pub(crate) async fn protect(
             // A large DELETE can lock readers out of a file, but any open transaction excludes all
             // other writers.
             let nothing = changes.empty_like().into_net();
-            session.applier.lock().await.apply(nothing).await?;
+            let mut applier = session.applier.lock().await;
+            applier.apply_changes(vec![nothing.into()], None).await?;
             check_truncated(ctx, session, &[table.no]).await?;
         } else if changes.net.truncate {
             truncated.push(table.no);

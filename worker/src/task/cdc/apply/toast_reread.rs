@@ -259,7 +259,8 @@ impl Rereader {
                 patches: patches.unwrap_or_default(),
                 strict: false,
             };
-            session.applier.lock().await.apply(changes).await?;
+            let mut applier = session.applier.lock().await;
+            applier.apply_changes(vec![changes.into()], None).await?;
         }
         Ok(())
     }

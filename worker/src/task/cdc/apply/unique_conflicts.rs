@@ -12,22 +12,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use common::base::id::TableNo;
-use common::cdc::StaleCause;
+use common::base::id::{Millis, TableNo};
 use common::cdc::foreign_key_cascade::project_row;
 use common::cdc::net_changes::{NetChanges, OwnedRow, TableChanges};
+use common::cdc::{Position, StaleCause};
 use common::plan::scope::RowPredicate;
 use common::plan::{Plan, TablePlan};
 use common::row::batch::RowBatch;
 use common::schema::{Index, IndexColumn, TableSchema};
 use connector_base::api::applier_tables::ApplierTables;
 use connector_base::api::change_stream_and_applier::{
-    BatchError, BatchResult, MissingRows, StoredCheckpoints, SwapGuard,
+    ApplierDdl, BatchError, BatchResult, MissingRows, SpoolStore, StoredCheckpoints,
 };
 use connector_base::api::foreign_key_row_search::{RowSearch, SearchCondition, find_table_plan};
-use connector_base::api::table_alteration::SchemaAlteration;
 use connector_base::shared::row_spool::RowSpool;
-use connector_base::{Result, TableSwap, TargetApplier};
+use connector_base::{Result, TargetApplier};
 
 use super::cascade_writer::{SEARCH_VALUES_MAX, to_batch, to_rows};
 use super::target_session;
@@ -295,11 +294,6 @@ impl DisplacingApplier {
 
 #[async_trait]
 impl TargetApplier for DisplacingApplier {
-    async fn apply(&mut self, changes: NetChanges) -> Result<Vec<Vec<Vec<u8>>>> {
-        self.displace(&changes).await?;
-        self.inner.apply(changes).await
-    }
-
     async fn apply_changes(
         &mut self,
         batch: Vec<TableChanges>,
@@ -355,36 +349,16 @@ impl TargetApplier for DisplacingApplier {
         self.inner.check_writable().await
     }
 
-    async fn read_spool(&mut self, from: u32) -> Result<Option<(u32, String)>> {
-        self.inner.read_spool(from).await
+    fn end_source_transaction(&mut self, position: &Position, at: Millis) {
+        self.inner.end_source_transaction(position, at);
     }
 
-    async fn alter(&mut self, before: Option<&TablePlan>, table: &TablePlan) -> Result<()> {
-        self.inner.alter(before, table).await
+    fn spool(&mut self) -> Option<&mut dyn SpoolStore> {
+        self.inner.spool()
     }
 
-    async fn alteration_sql(&mut self, alteration: &SchemaAlteration) -> Result<Vec<String>> {
-        self.inner.alteration_sql(alteration).await
-    }
-
-    async fn alter_tables(&mut self, alteration: &SchemaAlteration) -> Result<()> {
-        self.inner.alter_tables(alteration).await
-    }
-
-    async fn exchange(&mut self, tables: &[TableSwap]) -> Result<()> {
-        self.inner.exchange(tables).await
-    }
-
-    async fn exchange_guarded(
-        &mut self,
-        tables: &[TableSwap],
-        guard: Option<&dyn SwapGuard>,
-    ) -> Result<()> {
-        self.inner.exchange_guarded(tables, guard).await
-    }
-
-    async fn detach(&mut self, partition: &TablePlan) -> Result<()> {
-        self.inner.detach(partition).await
+    fn ddl(&mut self) -> &mut dyn ApplierDdl {
+        self.inner.ddl()
     }
 }
 

@@ -77,7 +77,7 @@ pub(crate) async fn ensure_target_fits(
                 .has(|it| matches!(it, TableChange::AddColumn { .. }))
     });
     let mut session = spool_session(ctx).await?;
-    let step = match session.alteration_sql(&request).await {
+    let step = match session.ddl().alteration_sql(&request).await {
         Ok(statements) if !statements.is_empty() && !may_rename => statements.join("; "),
         _ => "make the same change".to_owned(),
     };

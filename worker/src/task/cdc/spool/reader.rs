@@ -108,7 +108,7 @@ impl SpoolReader {
     /// Deletes the frames that the checkpoint `applied` covers.
     pub(super) async fn trim(&mut self, applied: LogOrder) -> Result<()> {
         match self.pass_frames(applied) {
-            Some(below) => self.session.trim_spool(below).await,
+            Some(below) => self.session.require_spool()?.trim(below).await,
             None => Ok(()),
         }
     }

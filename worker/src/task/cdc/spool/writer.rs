@@ -180,7 +180,10 @@ impl SpoolWriter {
 
     /// Deletes all rows, which a checkpoint at `end` does not need.
     pub(crate) async fn close_at(&mut self, end: &Position) -> Result<()> {
-        self.session.trim_spool(self.head.next_row).await?;
+        self.session
+            .require_spool()?
+            .trim(self.head.next_row)
+            .await?;
         if self.has_bypass_row {
             // After a resync, the stored position could lie ahead of the new one.
             let cleared = BypassProgress::default().lane();
@@ -401,7 +404,10 @@ impl SpoolWriter {
         described.trace = trace.map(stored::to_json);
         frame.schema = Some(described);
         for text in frame.to_rows()? {
-            self.session.append_spool(self.head.next_row, &text).await?;
+            self.session
+                .require_spool()?
+                .append(self.head.next_row, &text)
+                .await?;
             self.head.next_row += 1;
         }
         Ok(())

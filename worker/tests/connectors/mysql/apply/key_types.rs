@@ -10,7 +10,7 @@ use connector_mysql::MysqlConnector;
 
 use crate::mysql::load::two_phase_commit::shared_ports;
 use crate::mysql::support::{create_pair_at, ddl_work, new_job_id, plan_of, run_at, run_ddl, spec};
-use crate::support::net_changes::{Row, batch_rows, no_changes, push_row, text};
+use crate::support::net_changes::{ApplyNetChanges, Row, batch_rows, no_changes, push_row, text};
 
 /// Key types, each with values that are barely distinct in that type.
 const KEY_TYPES: [(&str, &[&str]); 22] = [

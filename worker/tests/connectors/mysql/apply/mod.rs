@@ -23,11 +23,9 @@ use super::load::two_phase_commit::shared_ports;
 use super::support::{
     create_pair_at, ddl_work, endpoint_at, new_job_id, plan_of, query_at, run_at, spec,
 };
-use crate::conformance::apply_assertions::{
-    ApplyTableCase, check_duplicate_deletes, check_schema_additions, read_sorted,
-};
+use crate::conformance::apply_assertions::{ApplyTableCase, check_duplicate_deletes, read_sorted};
 use crate::conformance::job_steps::run_ddl;
-use crate::support::net_changes::{no_changes, push_row, text};
+use crate::support::net_changes::{ApplyNetChanges, no_changes, push_row, text};
 
 pub struct MysqlApplyFixture {
     port: u16,
@@ -220,28 +218,6 @@ async fn rounding_is_accepted_only_in_tables_with_generated_columns() {
         push_row(&mut rounded.inserts, &[text(1), text("0.33")]);
         let error = applier.apply(rounded).await.expect_err("rejected");
         assert_eq!(error.failure.code, Code::ValueChanged);
-    }
-}
-
-#[tokio::test]
-async fn added_columns_and_tables_are_applied() {
-    for port in shared_ports() {
-        let case = MysqlApplyFixture::new(port, "ap_alter", &[SIMPLE_TABLE], &["t"]).await;
-        run_at(
-            port,
-            "ap_alter_s",
-            &[
-                "ALTER TABLE t ADD COLUMN c INT NOT NULL DEFAULT 7 AFTER u, MODIFY b VARCHAR(90)",
-                "CREATE TABLE t2 (id INT PRIMARY KEY, x INT, KEY x (x))",
-            ],
-        )
-        .await;
-        let inspected = case.source.inspect(Role::Source, &spec()).await;
-        let inspected = inspected.expect("inspected");
-        let (t, t2) = (plan_of(&inspected, "t"), plan_of(&inspected, "t2"));
-        let mut applier = case.start_applier(1, 0).await;
-        let (target, before) = (&case.target, &case.plans[0]);
-        check_schema_additions(target, applier.as_mut(), before, (&t, &t2)).await;
     }
 }
 

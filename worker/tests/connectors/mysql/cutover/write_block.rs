@@ -26,6 +26,7 @@ use crate::mysql::support::{
 use crate::support::concurrent_writers::{
     WriterGroup, WriterState, count_inserts, write_block_work,
 };
+use crate::support::net_changes::ApplyNetChanges;
 
 const ROUNDS: usize = 8;
 const READ_ONLY_ERROR: u16 = 1290;

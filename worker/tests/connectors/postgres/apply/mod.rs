@@ -18,9 +18,9 @@ use connector_base::{
 use connector_postgres::Postgres;
 
 use super::support::{database, endpoint, new_job_id, plan, server};
-use crate::conformance::apply_assertions::{check_duplicate_deletes, check_schema_additions};
+use crate::conformance::apply_assertions::check_duplicate_deletes;
 use crate::support::concurrent_writers::write_block_work;
-use crate::support::net_changes::{no_changes, push_row, text};
+use crate::support::net_changes::{ApplyNetChanges, no_changes, push_row, text};
 
 struct PostgresApplyFixture {
     job: JobUid,
@@ -103,22 +103,6 @@ async fn keyless_duplicates_are_deleted_individually() {
     let case = PostgresApplyFixture::new("ap_copies", ddl, &["n"]).await;
     let mut applier = case.start_applier().await;
     check_duplicate_deletes(&case.target, &case.plans[0], applier.as_mut()).await;
-}
-
-#[tokio::test]
-async fn added_columns_and_tables_are_applied() {
-    let ddl = "CREATE TABLE t (id BIGINT PRIMARY KEY, u VARCHAR(30) NOT NULL UNIQUE, a INT, b VARCHAR(50))";
-    let case = PostgresApplyFixture::new("ap_alter", ddl, &["t"]).await;
-    server().sql(
-        "ap_alter_s",
-        "ALTER TABLE t ADD COLUMN c INT NOT NULL DEFAULT 7, ALTER b TYPE VARCHAR(90); CREATE \
-             TABLE t2 (id INT PRIMARY KEY, x INT); CREATE INDEX x ON t2 (x)",
-    );
-    let t = plan_of(&case.source, "t").await;
-    let t2 = plan_of(&case.source, "t2").await;
-    let mut applier = case.start_applier().await;
-    let (target, before) = (&case.target, &case.plans[0]);
-    check_schema_additions(target, applier.as_mut(), before, (&t, &t2)).await;
 }
 
 /// A partitioned table and each of its table partitions are separate tables of the job.

@@ -16,7 +16,6 @@ use common::base::limits;
 use common::plan::TablePlan;
 use common::schema::inventory::Notes;
 use common::schema::{Column, ColumnDefault, TableRef, TableSchema};
-use common::spec::job::TargetMode;
 use connector_base::Result;
 use connector_base::api::foreign_keys::ParentTable;
 use connector_base::api::table_alteration::{SchemaAlteration, TableAlteration};
@@ -26,14 +25,14 @@ use connector_base::shared::pending_changes::PendingTables;
 use self::foreign_keys::KeyStatements;
 use self::table_clauses::TableClauses;
 use crate::catalog::garbled_definition_repair::repair_definition;
-use crate::catalog::{columns, create_table_parser, inspection};
+use crate::catalog::{columns, create_table_parser};
 use crate::connection::quote::{database_of, quote_ident, quote_string, table_name};
 use crate::connection::session::database_selection::DATABASE_DENIED;
 use crate::connection::session::{MysqlHost, MysqlSession, SQL_MODE, SQL_MODE_LAX};
 use crate::cutover::drop_trigger_statements;
 use crate::ddl::leased_session::{MysqlDdlSession, with_table_context};
+use crate::ddl::sql_builder;
 use crate::ddl::table_lookup::{RELATION_KIND, look_up};
-use crate::ddl::{indexes_and_keys, schema_tasks, sql_builder};
 use crate::error::TABLE_DENIED;
 use crate::load::source_checks::admits_violations;
 
@@ -354,23 +353,4 @@ async fn read_tables(
         create_table_parser::parse_create_table(&create, table);
     }
     Ok(tables)
-}
-
-/// Creates a new table with its indexes and foreign keys.
-pub(crate) async fn create_table(
-    ddl: &mut MysqlDdlSession,
-    database: &str,
-    plan: &TablePlan,
-) -> Result<()> {
-    let table = &plan.target;
-    inspection::require_supported_types(table)?;
-    let schema = database_of(database, table);
-    if schema != database {
-        ddl.run_ddl(&sql_builder::create_database_sql(schema))
-            .await?;
-    }
-    ddl.run_ddl_together(&table.sequence_ddl).await?;
-    schema_tasks::create_table(ddl, database, plan, TargetMode::Append).await?;
-    indexes_and_keys::create_indexes(ddl, database, &[table]).await?;
-    indexes_and_keys::create_foreign_keys(ddl, database, &[table], false).await
 }

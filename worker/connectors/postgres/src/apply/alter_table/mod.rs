@@ -16,7 +16,6 @@ use common::base::error_code::{ErrorClass, ServerCode};
 use common::base::limits;
 use common::plan::TablePlan;
 use common::schema::{TableRef, TableSchema};
-use common::spec::job::TargetMode;
 use connector_base::Result;
 use connector_base::api::table_alteration::SchemaAlteration;
 use connector_base::shared::pending_changes::{PendingColumns, PendingTables, ordered_renames};
@@ -28,10 +27,9 @@ use self::script::{AlteredTable, Phase, Script};
 use crate::connection::quote::{ident, qualified, quote_literal};
 use crate::connection::session::{PgEndpoint, PgSession};
 use crate::connection::version::ServerVersion;
-use crate::ddl::foreign_keys::create_foreign_keys;
 use crate::ddl::initial_privileges::Created;
 use crate::ddl::rename_replaced_types::drop_outdated_types;
-use crate::ddl::{self, CreateOutcome, DdlSession, required_types, sql_builder};
+use crate::ddl::{self, DdlSession, required_types, sql_builder};
 
 /// Returns the statements of an alteration, and runs them unless `is_preview`. The result omits the
 /// statements that drop and restore dependent objects. `plans` lists all tables of the job.
@@ -305,32 +303,7 @@ fn link_hierarchy(tables: &mut [AlteredTable<'_>]) {
     tables.sort_by_key(|table| table.ancestors.len());
 }
 
-/// Creates a new table with its indexes and foreign keys.
-pub(super) async fn create_table(
-    ddl: &mut DdlSession,
-    plan: &TablePlan,
-    tables: &[TablePlan],
-) -> Result<()> {
-    let table = &plan.target;
-    if let Some(schema) = &table.schema {
-        let sql = format!("CREATE SCHEMA IF NOT EXISTS {}", ident(schema));
-        ddl.execute(&sql).await?;
-    }
-    if let CreateOutcome::MissingDependency(error) =
-        ddl::create_table(ddl, plan, TargetMode::Append).await?
-    {
-        return Err(error);
-    }
-    let created = std::slice::from_ref(plan);
-    ddl::translated_checks::add_checks(ddl, created).await?;
-    ddl::indexes::create_indexes(ddl, created).await?;
-    if table.member.is_some() {
-        ddl::indexes::attach_indexes(ddl, tables).await?;
-    }
-    create_foreign_keys(ddl, created).await
-}
-
-/// Detaches a table partition or child table from its parents. Implements `TargetApplier::detach`.
+/// Detaches a table partition or child table from its parents. Implements `ApplierDdl::detach`.
 pub(crate) async fn detach_from_parents(
     session: &mut PgSession,
     partition: &TableSchema,

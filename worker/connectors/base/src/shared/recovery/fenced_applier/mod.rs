@@ -14,8 +14,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use async_trait::async_trait;
 use common::base::error_code::Code;
 use common::base::fault_injection::Fault;
-use common::base::id::{PartitionNo, TableNo};
-use common::cdc::net_changes::{NetChanges, TableChanges};
+use common::base::id::{Millis, PartitionNo, TableNo};
+use common::cdc::Position;
+use common::cdc::net_changes::TableChanges;
 use common::plan::TablePlan;
 use common::plan::scope::RowPredicate;
 use common::row::batch::RowBatch;
@@ -30,16 +31,13 @@ use super::{
     recovery_deadline, wait_before_retry,
 };
 use crate::api::change_stream_and_applier::{
-    ApplierRequest, BatchResult, MissingRows, SPOOL_ROWS, StoredCheckpoints, SwapGuard, TableSwap,
-    TargetApplier,
+    ApplierDdl, ApplierRequest, BatchResult, MissingRows, SPOOL_ROWS, SpoolStore,
+    StoredCheckpoints, SwapGuard, TableSwap, TargetApplier,
 };
 use crate::api::foreign_key_row_search::RowSearch;
 use crate::api::table_alteration::SchemaAlteration;
 use crate::shared::fault_injection;
 use crate::{Error, Result};
-
-/// The key values of rows that partial updates did not find.
-pub type MissingKeys = Vec<Vec<Vec<u8>>>;
 
 /// The engine-specific operations for applying changes.
 #[async_trait]
@@ -81,52 +79,25 @@ pub trait ApplyBackend: Send + Sync {
         "1".to_owned()
     }
 
-    /// Alters a target table and returns the session. See [`TargetApplier::alter`].
-    async fn alter(
-        &mut self,
-        session: Self::Session,
-        before: Option<&TablePlan>,
-        table: &TablePlan,
-    ) -> Result<Self::Session>;
-
-    /// Returns the session and the statements of [`TargetApplier::alter_tables`], which it runs unless
+    /// Returns the session and the statements of [`ApplierDdl::alter_tables`], which it runs unless
     /// `is_preview`.
     async fn alter_tables(
         &mut self,
         session: Self::Session,
         alteration: &SchemaAlteration,
         is_preview: bool,
-    ) -> Result<(Self::Session, Vec<String>)> {
-        let _ = (session, alteration, is_preview);
-        Err(Error::permanent(
-            Code::NotBuilt,
-            "this target cannot alter tables in place",
-        ))
-    }
+    ) -> Result<(Self::Session, Vec<String>)>;
 
-    /// Swaps in staging tables and returns the session. See [`TargetApplier::exchange`].
+    /// Swaps in staging tables and returns the session. See [`ApplierDdl::swap_tables`].
     async fn swap_tables(
         &mut self,
         session: Self::Session,
         tables: &[TableSwap],
+        guard: &dyn SwapGuard,
     ) -> Result<Self::Session>;
 
-    /// See [`TargetApplier::exchange_guarded`].
-    async fn swap_guarded(
-        &mut self,
-        session: Self::Session,
-        tables: &[TableSwap],
-        guard: Option<&dyn SwapGuard>,
-    ) -> Result<Self::Session> {
-        let _ = guard;
-        self.swap_tables(session, tables).await
-    }
-
-    /// Detaches a table partition. See [`TargetApplier::detach`].
-    async fn detach(&mut self, session: &mut Self::Session, partition: &TablePlan) -> Result<()> {
-        let _ = (session, partition);
-        Ok(())
-    }
+    /// Detaches a table partition. See [`ApplierDdl::detach`].
+    async fn detach(&mut self, session: &mut Self::Session, partition: &TablePlan) -> Result<()>;
 }
 
 /// The state of an applier's session.
@@ -463,20 +434,6 @@ impl<E: ApplyBackend> TargetApplier for FencedApplier<E> {
         Ok(checkpoints)
     }
 
-    async fn apply(&mut self, changes: NetChanges) -> Result<MissingKeys> {
-        let missing = self.apply_batch(vec![changes], None).await?;
-        Ok(missing.into_values().flatten().collect())
-    }
-
-    async fn apply_batch(
-        &mut self,
-        batch: Vec<NetChanges>,
-        checkpoints: Option<&[(u32, String)]>,
-    ) -> BatchResult<MissingRows> {
-        let batch = batch.into_iter().map(TableChanges::from).collect();
-        self.apply_changes(batch, checkpoints).await
-    }
-
     fn has_postponed_rows(&self) -> bool {
         !self.postponed.is_empty()
     }
@@ -543,7 +500,7 @@ impl<E: ApplyBackend> TargetApplier for FencedApplier<E> {
 
     async fn commit(&mut self, checkpoints: &[(u32, String)]) -> Result<()> {
         if self.state != ApplierState::Checkpointed {
-            self.apply_batch(Vec::new(), Some(checkpoints)).await?;
+            self.apply_changes(Vec::new(), Some(checkpoints)).await?;
         }
         self.begin_step(&[ApplierState::Checkpointed])?;
         self.end_transaction("COMMIT").await?;
@@ -558,7 +515,31 @@ impl<E: ApplyBackend> TargetApplier for FencedApplier<E> {
         self.query_spool((0, 0), select).await.map(drop)
     }
 
-    async fn append_spool(&mut self, no: u32, text: &str) -> Result<()> {
+    async fn rollback(&mut self) -> Result<()> {
+        self.begin_step(&[
+            ApplierState::Ready,
+            ApplierState::Open,
+            ApplierState::Checkpointed,
+        ])?;
+        self.end_transaction("ROLLBACK").await?;
+        self.state = ApplierState::Ready;
+        Ok(())
+    }
+
+    fn end_source_transaction(&mut self, _: &Position, _: Millis) {}
+
+    fn spool(&mut self) -> Option<&mut dyn SpoolStore> {
+        Some(self)
+    }
+
+    fn ddl(&mut self) -> &mut dyn ApplierDdl {
+        self
+    }
+}
+
+#[async_trait]
+impl<E: ApplyBackend> SpoolStore for FencedApplier<E> {
+    async fn append(&mut self, no: u32, text: &str) -> Result<()> {
         self.begin_step(&[ApplierState::Ready, ApplierState::Open])?;
         let (session, metadata, _) =
             { self.connection.as_mut() }.ok_or_else(metadata_missing_error)?;
@@ -578,7 +559,7 @@ impl<E: ApplyBackend> TargetApplier for FencedApplier<E> {
         Ok(())
     }
 
-    async fn read_spool(&mut self, from: u32) -> Result<Option<(u32, String)>> {
+    async fn read(&mut self, from: u32) -> Result<Option<(u32, String)>> {
         let select = |rows| format!("SELECT lane, mark FROM {rows} ORDER BY lane LIMIT 1");
         let rows = self.query_spool((from, SPOOL_ROWS.end), select).await?;
         let mut cells = rows.into_iter().flatten().flatten();
@@ -588,37 +569,16 @@ impl<E: ApplyBackend> TargetApplier for FencedApplier<E> {
             .zip(cells.next()))
     }
 
-    async fn trim_spool(&mut self, below: u32) -> Result<()> {
+    async fn trim(&mut self, below: u32) -> Result<()> {
         let delete = |rows| format!("DELETE FROM {rows}");
         self.query_spool((SPOOL_ROWS.start, below), delete)
             .await
             .map(drop)
     }
+}
 
-    async fn rollback(&mut self) -> Result<()> {
-        self.begin_step(&[
-            ApplierState::Ready,
-            ApplierState::Open,
-            ApplierState::Checkpointed,
-        ])?;
-        self.end_transaction("ROLLBACK").await?;
-        self.state = ApplierState::Ready;
-        Ok(())
-    }
-
-    async fn alter(&mut self, before: Option<&TablePlan>, table: &TablePlan) -> Result<()> {
-        self.begin_step(&[ApplierState::Ready])?;
-        let Some((session, metadata, claim)) = self.connection.take() else {
-            return Err(metadata_missing_error());
-        };
-        self.work.current.still_ours().await?;
-        self.tables.clear();
-        let session = self.engine.alter(session, before, table).await?;
-        self.connection = Some((session, metadata, claim));
-        self.state = ApplierState::Ready;
-        Ok(())
-    }
-
+#[async_trait]
+impl<E: ApplyBackend> ApplierDdl for FencedApplier<E> {
     async fn alteration_sql(&mut self, alteration: &SchemaAlteration) -> Result<Vec<String>> {
         if self.state == ApplierState::Fresh {
             // A preview writes nothing, so it needs no fence.
@@ -632,21 +592,13 @@ impl<E: ApplyBackend> TargetApplier for FencedApplier<E> {
         self.run_alteration(alteration, false).await.map(drop)
     }
 
-    async fn exchange(&mut self, tables: &[TableSwap]) -> Result<()> {
-        self.exchange_guarded(tables, None).await
-    }
-
-    async fn exchange_guarded(
-        &mut self,
-        tables: &[TableSwap],
-        guard: Option<&dyn SwapGuard>,
-    ) -> Result<()> {
+    async fn swap_tables(&mut self, tables: &[TableSwap], guard: &dyn SwapGuard) -> Result<()> {
         self.begin_step(&[ApplierState::Ready])?;
         let Some((session, metadata, claim)) = self.connection.take() else {
             return Err(metadata_missing_error());
         };
         self.work.current.still_ours().await?;
-        let session = self.engine.swap_guarded(session, tables, guard).await?;
+        let session = self.engine.swap_tables(session, tables, guard).await?;
         self.connection = Some((session, metadata, claim));
         self.state = ApplierState::Ready;
         Ok(())
