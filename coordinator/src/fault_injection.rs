@@ -33,7 +33,7 @@ pub(crate) fn drill_step(state: &State) -> Option<CutoverStep> {
     HOLD_DIR.as_ref()?;
     state
         .active_jobs()
-        .find_map(|(_, job)| Some(job.cutover.as_deref()?.step))
+        .find_map(|(_, job)| Some(job.attempt()?.step))
 }
 
 /// Waits while a drill holds the cutover step; see [`HOLD_DIR_VARIABLE`].

@@ -33,7 +33,7 @@ fn decide_members(state: &State, view: &ClusterView, primary: JobId) -> Option<C
     let mut due = Vec::new();
     for id in members {
         let job = state.job(id)?;
-        let mut command = decide_attempt(state, view, (id, job), job.cutover.as_deref()?);
+        let mut command = decide_attempt(state, view, (id, job), job.attempt()?);
         if let Some(Command::AbortCutover { failure, .. }) = &mut command {
             if job.is_group_member() {
                 failure.what = format!("job {}: {}", job.spec.name, failure.what);

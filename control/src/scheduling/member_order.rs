@@ -8,7 +8,7 @@
 //! Shards, split or merged, start their final verification only when all have received their last row.
 //! The members of a split or a live server write nothing until the primary has checked the group.
 
-use crate::state::{Job, Phase, State};
+use crate::state::{Job, Phase, Stage, State};
 use common::cutover::{CutoverOperation, Side};
 use common::protocol::task::TaskKind;
 use common::spec::job::FollowMode;
@@ -53,11 +53,12 @@ pub(super) fn awaited_member<'a>(state: &'a State, job: &Job) -> Option<&'a Job>
             .find(is_ahead)
             .filter(|_| awaits_ddl(job) && !runs_ddl(job));
     }
-    match stage(job) {
-        own @ ((Phase::Creating | Phase::Indexing, _) | (Phase::Following, true)) => {
-            others.find(|other| (stage(other), index(other)) < (own, group.index))
+    let mut others = others.filter(|other| !other.is_finished());
+    match progress(job) {
+        own @ ((Stage::Creating | Stage::Indexing, _) | (Stage::Following, true)) => {
+            others.find(|other| (progress(other), index(other)) < (own, group.index))
         }
-        (Phase::Verifying, _) if verifies => others.find(|other| stage(other).0 < Phase::Verifying),
+        (Stage::Verifying, _) if verifies => others.find(|other| other.stage < Stage::Verifying),
         _ => None,
     }
 }
@@ -73,15 +74,15 @@ fn member_with_earlier_reload<'a>(state: &'a State, reload: &Job) -> Option<&'a 
     state.job(first.of).filter(|_| first.of != own)
 }
 
-/// Returns the job's phase, and whether it has applied its last change so that only DDL remains.
-fn stage(job: &Job) -> (Phase, bool) {
-    match job.effective_phase() {
-        Phase::Indexing if job.is_resyncing() => (Phase::Copying, false),
-        Phase::Following => (
-            Phase::Following,
+/// Returns the job's stage, and whether it has applied its last change so that only DDL remains.
+fn progress(job: &Job) -> (Stage, bool) {
+    match job.stage {
+        Stage::Indexing if job.is_resyncing() => (Stage::Copying, false),
+        Stage::Following => (
+            Stage::Following,
             job.should_finish() && (runs_ddl(job) || awaits_ddl(job)),
         ),
-        phase => (phase, false),
+        stage => (stage, false),
     }
 }
 

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::cluster_observations::{ClusterView, StepBaseline};
-use crate::state::{Intent, Job, Phase, Task, TaskStage};
+use crate::state::{Intent, Job, Phase, Stage, Task, TaskStage};
 use common::base::id::{JobId, TableNo, TaskNo};
 use common::plan::TablePlan;
 use common::protocol::lease::{Lease, WorkUnit};
@@ -133,7 +133,7 @@ pub(crate) fn group_step_progress(
 fn idle_step(id: JobId, job: &Job, kind: StepKind) -> StepProgress {
     let is_past = match kind {
         StepKind::Verification => job.is_finished(),
-        _ => job.effective_phase() > Phase::Indexing,
+        _ => job.has_passed(Stage::Indexing),
     };
     if !is_past {
         return measure(id, job, None, kind).0;
@@ -157,7 +157,7 @@ fn finished_step(kind: StepKind, tasks: u32) -> StepProgress {
 
 /// Returns the rows that the job has copied or, until its copy ends, their estimate.
 fn expected_rows(job: &Job) -> u64 {
-    if job.effective_phase() > Phase::Copying {
+    if job.has_passed(Stage::Copying) {
         return job.totals.iter().map(|totals| totals.digest.rows).sum();
     }
     let tables = job.plan.iter().flat_map(|plan| plan.tables.iter());

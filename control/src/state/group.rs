@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::job::Membership;
-use super::{Applied, Ending, Intent, Job, Phase, Rejected, State};
+use super::{Applied, Ending, Intent, Job, Phase, Rejected, Stage, State};
 use common::base::error_code::{Code, Failure};
 use common::base::id::{JobId, JobUid};
 use common::plan::child_job_names::child_job_uid;
@@ -39,11 +39,6 @@ impl Job {
 
     pub(crate) fn group_run(&self) -> Option<JobId> {
         self.membership.map(|it| it.run)
-    }
-
-    /// Returns whether the job is completed or cancelled, so that it can never run again.
-    pub fn is_finished(&self) -> bool {
-        matches!(self.phase(), Phase::Completed | Phase::Cancelled)
     }
 
     fn is_finishing(&self) -> bool {
@@ -200,7 +195,7 @@ impl State {
         let members = self.remaining_members(self.primary_of(name)?, |job| {
             let is_failed_adoption =
                 job.phase() == Phase::Failed && job.plan.is_some() && job.spec.has_rows();
-            job.is_finishing() || (job.effective_phase() < Phase::Copying && !is_failed_adoption)
+            job.is_finishing() || (job.stage < Stage::Copying && !is_failed_adoption)
         });
         self.for_all_members(&members, |state, id| state.request_resync(id, overrides))
     }
@@ -478,7 +473,7 @@ fn check_regrouping(
         )
     } else if job.is_cutting_over() && (!is_unchanged || known.kind != group.kind) {
         format!("group {} cannot change during a cutover", group.name)
-    } else if job.effective_phase() == Phase::CutOver && !is_unchanged {
+    } else if job.stage == Stage::CutOver && !job.is_finished() && !is_unchanged {
         format!(
             "group {} was cut over, so its members cannot change; exclude a new database, and move it with a separate job",
             group.name

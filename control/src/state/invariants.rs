@@ -46,11 +46,11 @@ impl State {
         };
         let members = self.members_with(id);
         let position = |job: &Job| {
-            let attempt = job
-                .cutover
-                .as_deref()
-                .filter(|it| it.step.is_before_commit());
-            (job.authority, attempt.map(|it| (it.round, it.stopped_at)))
+            let attempt = job.attempt().filter(|it| it.step.is_before_commit());
+            (
+                job.active_side(),
+                attempt.map(|it| (it.round, it.stopped_at)),
+            )
         };
         if members.len() != group.members.len() || members.get(group.index) != Some(&id) {
             found.push(violation(

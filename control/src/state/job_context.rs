@@ -65,7 +65,7 @@ impl State {
             .map(|other| &other.uid)
             .chain(&job.spec.opposite_job);
         let origin = job.source_origin(job.rewrite.is_automatic);
-        let stream = job.stream.and_then(|id| self.job(id));
+        let stream = job.reverse_job().and_then(|id| self.job(id));
         let tables = (0..job.totals.len() as u32).map(|no| job.units.planned_of(TableNo(no)));
         JobContext {
             uid: job.uid.clone(),

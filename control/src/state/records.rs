@@ -26,16 +26,13 @@ record_fields!(State {
 });
 
 record_fields!(Job {
-    whole: uid, spec, membership, declared_throttle, revision, stage, intent, run,
-        submitted_at, phase_since, catalog,
-        mark, source_proof, secured, followed, failover, changed_hosts,
-        alterations, complete, reloads, authority, cutover, stream, left, is_on_hold,
-        checkpoints_when_idle, unconfirmed, replay_worker, changed, servers, dropped_foreign_keys,
-        unmoved, throttled, notified, outage, restored, cutover_evidence,
-        abandoned_children;
-    nested: plan, early, totals, verdicts, nulls, differing, units, snapshot,
-        resync, sync_queue, tables, rewrite, comparison_splits, noted, late_items;
-    derived: stored_differences;
+    whole: uid, spec, membership, declared_throttle, revision, stage, intent, run, submitted_at,
+        phase_since, catalog, mark, source_proof, secured, followed, failover, changed_hosts,
+        alterations, complete, reloads, is_on_hold, checkpoints_when_idle, unconfirmed,
+        replay_worker, changed, servers, dropped_foreign_keys, unmoved, throttled, notified, outage,
+        restored, table_share, abandoned_children;
+    nested: kind, plan, early, totals, nulls, units, snapshot, resync, sync_queue, tables, rewrite,
+        comparison_splits, noted, late_items;
 });
 
 record_fields!(Plan {
@@ -93,7 +90,6 @@ impl Job {
             return self.reindex();
         };
         self.units.update_index(&old.units);
-        self.stored_differences = self.count_stored_differences();
     }
 
     /// Returns whether the job has the plan of `old`, and has at most gained splits and work units.

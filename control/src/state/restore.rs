@@ -6,9 +6,9 @@
 
 use std::collections::BTreeSet;
 
+use super::job::RestoreStage;
 use super::job::run::{Outcome, Run, StopCause};
-use super::job::{CutoverEvidence, RestoreStage};
-use super::{Applied, EventKind, Intent, Job, PartitionStage, Phase, Rejected, State};
+use super::{Applied, EventKind, Intent, Job, Kind, PartitionStage, Phase, Rejected, State};
 use crate::state::Stage;
 use common::base::error_code::{Code, Failure};
 use common::base::id::{JobId, Millis, TaskNo};
@@ -51,9 +51,7 @@ impl State {
         for record in std::mem::replace(&mut self.audit_log, saved.audit_log).iter() {
             self.record_call(record.at, record.call.clone());
         }
-        let unfinished = self
-            .jobs()
-            .filter(|(_, job)| !matches!(job.phase(), Phase::Completed | Phase::Cancelled));
+        let unfinished = self.jobs().filter(|(_, job)| !job.is_finished());
         let unfinished: Vec<_> = unfinished
             .map(|(id, job)| (id, self.obstacle(job)))
             .collect();
@@ -72,8 +70,7 @@ impl State {
             return;
         }
         let reloads = self.jobs().filter(|(_, job)| {
-            job.spec.reload.as_ref().is_some_and(|it| it.of == id)
-                && !matches!(job.phase(), Phase::Completed | Phase::Cancelled)
+            job.spec.reload.as_ref().is_some_and(|it| it.of == id) && !job.is_finished()
         });
         let mut numbers = Vec::from_iter(reloads.map(|(reload, _)| reload.0..reload.0 + 1));
         let (first, end) = (last_saved + 1, self.next_job + 1);
@@ -90,10 +87,7 @@ impl State {
             "a cutover was in progress when the snapshot was saved"
         } else if job.restored == Some(RestoreStage::Outdated) {
             "the job was already outdated when the snapshot was saved"
-        } else if !job.spec.purpose.is_migration()
-            || job.spec.reload.is_some()
-            || job.spec.target.is_archive()
-        {
+        } else if !matches!(job.kind, Kind::Migration(_) | Kind::Reverse) {
             "a verification, repair, reload or backup cannot continue from a snapshot"
         } else if job.stage <= Stage::Creating {
             "the snapshot was saved before the copy began"
@@ -109,9 +103,11 @@ impl State {
         let job = self.jobs.get_mut(&id).expect("the job was just listed");
         job.drop_tasks();
         job.units.revoke_partitions(now);
-        job.cutover.take_if(|cutover| !cutover.step.is_over());
+        if let Some(cutover) = job.kind.cutover_mut() {
+            cutover.prepare_for_restore();
+        }
         job.intent = Intent::Pause;
-        job.cutover_evidence = CutoverEvidence::default();
+        job.table_share = None;
         match obstacle {
             // The job has no epochs or task numbers on a target.
             Some(why) if job.plan.is_none() || job.only_reads() => {
@@ -138,7 +134,10 @@ impl State {
         job.units
             .skip_numbers(records.last_epoch, records.last_task, SAFETY_GAP);
         if let Some(why) = conflict {
-            job.cutover_evidence.observed_side = job.side_shown_by(records);
+            let side = job.side_shown_by(records);
+            if let Some(cutover) = job.kind.cutover_mut() {
+                cutover.observed_side = side;
+            }
             return self
                 .retire_outdated_job(id, &format!("{why}; {}", describe_write_blocks(records)));
         }
@@ -181,13 +180,10 @@ impl Job {
     /// Returns the active side. For a restored job that may have missed a cutover, that is the side
     /// that the databases have shown, if any.
     pub fn known_active_side(&self) -> Option<Side> {
-        let can_cut_over = self.spec.follow == FollowMode::Live
-            && self.parent().is_none()
-            && !self.spec.target.is_archive();
-        if can_cut_over && self.restored.is_some() {
-            self.cutover_evidence.observed_side
-        } else {
-            Some(self.authority)
+        let is_uncertain = self.restored.is_some() && self.spec.follow == FollowMode::Live;
+        match self.kind.cutover() {
+            Some(cutover) if is_uncertain => cutover.observed_side,
+            _ => Some(self.active_side()),
         }
     }
 
@@ -276,8 +272,8 @@ impl Job {
         if self.phase() != Phase::CutOver {
             return records.write_blocks.is_empty();
         }
-        let inactive = self.authority.other();
-        records.is_blocked(self.authority) != Some(true)
+        let inactive = self.active_side().other();
+        records.is_blocked(self.active_side()) != Some(true)
             && (!self.has_own_write_block(inactive) || records.is_blocked(inactive) == Some(true))
     }
 

@@ -84,7 +84,7 @@ pub fn cutover_status(
     job: &Job,
     view: Option<&ClusterView>,
 ) -> Option<CutoverStatus> {
-    let cutover = job.cutover.as_deref().filter(|_| job.restored.is_none())?;
+    let cutover = job.attempt().filter(|_| job.restored.is_none())?;
     Some(attempt_status(state, id, (job, cutover), view))
 }
 
@@ -94,7 +94,7 @@ pub(super) fn describe_wait(
     job: &Job,
     view: Option<&ClusterView>,
 ) -> Option<String> {
-    let attempt = job.cutover.as_deref().filter(|it| !it.step.is_over())?;
+    let attempt = job.attempt().filter(|it| !it.step.is_over())?;
     if state.slots() == 0 {
         return Some("a worker".to_owned());
     }
@@ -121,7 +121,7 @@ fn attempt_status(
     });
     let last = cutover.last.as_deref();
     CutoverStatus {
-        authority: job.authority,
+        authority: job.active_side(),
         round: cutover.round,
         to: cutover.to,
         dry_run: cutover.dry_run,
@@ -201,7 +201,10 @@ fn reverse_status(
     let fails = reverse.ending() == Some(Ending::Failed);
     let closed = fails || matches!(reverse.phase(), Phase::Failed | Phase::Cancelled);
     let mut failure = reverse.failure().cloned();
-    if let Some(failure) = failure.as_mut().filter(|_| job.authority == Side::Target) {
+    if let Some(failure) = failure
+        .as_mut()
+        .filter(|_| job.active_side() == Side::Target)
+    {
         failure.what.push_str(&format!(
             " (in reverse replication, the source is {} and the target is {})",
             job.spec.target.url, job.spec.source.url
@@ -224,7 +227,7 @@ fn reverse_status(
     Some(ReverseStatus {
         job: reverse.spec.name.clone(),
         phase: reverse.phase(),
-        feeds: job.authority.other(),
+        feeds: job.active_side().other(),
         lag_ms,
         closed_since_ms: closed.then(|| reverse.ended_at().unwrap_or(state.now())),
         failure,
@@ -261,7 +264,7 @@ pub fn is_reverse_replication_stopped(state: &State, id: JobId, job: &Job) -> Op
 }
 
 fn reverse_warnings(job: &Job, reverse: &Job, is_stopped: bool) -> Vec<String> {
-    let (name, active) = (&job.spec.name, job.authority);
+    let (name, active) = (&job.spec.name, job.active_side());
     let is_released = reverse.phase() == Phase::Cancelled || reverse.is_lost_reverse_replication();
     let retains = (is_stopped && !is_released) || reverse.intent == Intent::Pause;
     let retained = reverse

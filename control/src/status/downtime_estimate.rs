@@ -36,7 +36,7 @@ fn latest_measurement(view: &ClusterView, job: &Job) -> Option<DowntimeMeasureme
 /// Returns the response times of the first cutover, in the direction of the next switch.
 fn first_response_times(view: &ClusterView, job: &Job) -> Option<DowntimeMeasurement> {
     let mut measured = latest_measurement(view, job)?;
-    if !job.authority.is_source() {
+    if !job.active_side().is_source() {
         std::mem::swap(&mut measured.old_side, &mut measured.new_side);
     }
     // Reverse replication has a later plan, with its own table numbers.

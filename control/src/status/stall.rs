@@ -90,9 +90,9 @@ fn describe_retries(state: &State, id: JobId, since: Millis) -> Option<String> {
 /// Returns since when and why the job's cutover is stuck after its commit point or in its rollback,
 /// where no timeout ends it. The reason reaches webhooks, so it quotes no error message.
 pub fn unfinished_cutover(job: &Job, now: Millis) -> Option<Stall> {
-    let attempt = { job.cutover.as_deref() }.filter(|_| !job.phase().is_ended())?;
+    let attempt = job.attempt().filter(|_| !job.phase().is_ended())?;
     let attempt = attempt.last.as_deref().unwrap_or(attempt);
-    let (since_ms, active) = (attempt.step_since, job.authority);
+    let (since_ms, active) = (attempt.step_since, job.active_side());
     let stage = match attempt.step {
         // Clients were resumed, and only a precautionary second call is pending.
         CutoverStep::Releasing if attempt.stood_ms.is_some() => return None,
@@ -137,7 +137,7 @@ pub fn unfinished_cutover(job: &Job, now: Millis) -> Option<Stall> {
 fn has_abandoned_switch(job: &Job) -> bool {
     let switch = CutoverOperation::Hook {
         hook: HookKind::Switch,
-        authority: job.authority,
+        authority: job.active_side(),
     };
     let is_switch = |task: &&Task| matches!(&task.kind, TaskKind::Cutover(it) if it.act == switch);
     job.phase() == Phase::CutOver && { job.units.task_list().iter().rfind(is_switch) }

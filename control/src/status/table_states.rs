@@ -126,7 +126,7 @@ impl JobStatus {
         self.table_states = table_states(state, id);
         self.add_change_counts(state, id, view);
         if job.spec.purpose.is_migration() {
-            self.has_failed_back = job.authority.is_source() && job.stream.is_some();
+            self.has_failed_back = job.active_side().is_source() && job.reverse_job().is_some();
             self.table_changes = job.alterations.counts;
             if let Some((_, reverse)) = state.stream_of(id).filter(|(stream, _)| *stream != id) {
                 self.table_changes.merge(reverse.alterations.counts);

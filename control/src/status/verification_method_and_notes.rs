@@ -111,7 +111,7 @@ fn inexact_generated_notes(job: &Job) -> Vec<String> {
 
 /// A shard's reverse replication may lack the reference tables, and then defers their cascading children.
 fn tables_deferred_by_shard(state: &State, job: &Job) -> Option<Vec<String>> {
-    let stream = state.job(job.stream.filter(|_| job.spec.fills_shard())?)?;
+    let stream = state.job(job.reverse_job().filter(|_| job.spec.fills_shard())?)?;
     let (plan, tables) = (stream.plan.as_ref()?, stream.final_sync_tables());
     Some(Vec::from_iter(
         tables
@@ -140,7 +140,7 @@ pub(super) fn job_notes(state: &State, job: &Job) -> Vec<String> {
                 "{name}: not verified: the table lacks any changes since its last sync"
             );
         }
-        if job.cutover.is_some() && job.unconfirmed.is_empty() {
+        if job.attempt().is_some() && job.unconfirmed.is_empty() {
             let name = table.source.full_name();
             return format!("{name}: not verified: it was not compared at the last cutover");
         }
@@ -150,7 +150,7 @@ pub(super) fn job_notes(state: &State, job: &Job) -> Vec<String> {
             table.source.full_name()
         )
     }));
-    if let Some(plan) = job.plan.as_ref().filter(|_| !job.authority.is_source()) {
+    if let Some(plan) = job.plan.as_ref().filter(|_| !job.active_side().is_source()) {
         let mut names = plan.source_names(job.final_sync_tables());
         names.extend(tables_deferred_by_shard(state, job).unwrap_or_default());
         notes.extend(names.iter().map(|name| {
@@ -163,10 +163,10 @@ pub(super) fn job_notes(state: &State, job: &Job) -> Vec<String> {
         notes.extend(names.iter().map(|name| format!("{name}: {note}")));
     }
     if job.spec.is_sharded()
-        && job.stream.is_some()
+        && job.reverse_job().is_some()
         && job.is_group_member()
         && job.complete
-        && job.authority.is_source()
+        && job.active_side().is_source()
     {
         let note = "completion stops each shard at its own moment: a row that changes its shard \
                     meanwhile can be missing from the target, or be there twice";
@@ -184,9 +184,14 @@ pub(super) fn job_notes(state: &State, job: &Job) -> Vec<String> {
     notes.extend(drift_notes(job));
     notes.extend(super::cdc::suspended_table_notes(job));
     notes.extend(job.rewrite_notes());
-    let reverse = job.stream.and_then(|id| state.job(id));
+    let reverse = job.reverse_job().and_then(|id| state.job(id));
     notes.extend(reverse.into_iter().flat_map(Job::rewrite_notes));
-    notes.extend(job.left.iter().cloned());
+    notes.extend(
+        job.kind
+            .cutover()
+            .into_iter()
+            .flat_map(|cutover| cutover.leftovers.clone()),
+    );
     notes
 }
 

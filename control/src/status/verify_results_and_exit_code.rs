@@ -38,10 +38,8 @@ pub struct DifferingRangeStatus {
 }
 
 pub(super) fn verify_status(job: &Job) -> Option<VerifyStatus> {
-    if job.spec.purpose.is_migration() {
-        return None;
-    }
-    let differing = job.differing.values().filter_map(|found| {
+    let findings = job.kind.findings()?;
+    let differing = findings.differing.values().filter_map(|found| {
         Some(DifferingRangeStatus {
             range: job.range(found.range)?,
             counts: found.counts,
@@ -49,12 +47,12 @@ pub(super) fn verify_status(job: &Job) -> Option<VerifyStatus> {
         })
     });
     let all = total_counts(job);
-    let listed: u64 = { job.differing.values().flat_map(|found| &found.listed) }
+    let listed: u64 = { findings.differing.values().flat_map(|found| &found.listed) }
         .map(|row| row.copies.max(1))
         .sum();
     let sampled = matches!(&job.spec.purpose, JobPurpose::Verify(o) if o.sample_permille.is_some());
     Some(VerifyStatus {
-        tables: job.verdicts.iter().cloned().collect(),
+        tables: job.verdicts().cloned().collect(),
         schema: schema_differences(job),
         differing: differing.collect(),
         untold: (all.differing() + all.in_flight + all.representation).saturating_sub(listed),
@@ -75,7 +73,7 @@ pub fn has_differences(job: &Job) -> bool {
         Phase::Completed => return completed_exit_code(job) == Code::Differences.exit(),
         Phase::Failed => job.failure(),
         Phase::Cancelled => None,
-        _ => { job.cutover.as_ref() }.and_then(|cutover| cutover.failure.as_ref()),
+        _ => job.attempt().and_then(|cutover| cutover.failure.as_ref()),
     };
     failure.is_some_and(|failure| failure.code == Code::Differences)
 }
@@ -106,8 +104,7 @@ fn schema_differences(job: &Job) -> Vec<SchemaDifference> {
 
 fn total_counts(job: &Job) -> DifferenceCounts {
     let mut all = DifferenceCounts::default();
-    job.verdicts
-        .iter()
+    job.verdicts()
         .for_each(|verdict| all.merge(&verdict.counts));
     all
 }
@@ -120,8 +117,8 @@ pub(super) fn completed_exit_code(job: &Job) -> u8 {
         let skipped = job.spec.verify == VerifyMode::Full
             && !job.identifies_copied_rows()
             && !(job.is_verifiable() && job.is_followed())
-            && job.stream.is_none()
-            && job.authority.is_source();
+            && job.reverse_job().is_none()
+            && job.active_side().is_source();
         let unverified = skipped && job.totals.iter().any(|totals| !totals.verified);
         return if unverified {
             Code::NotVerified.exit()

@@ -239,11 +239,11 @@ impl CutoverWorld {
         if job.spec.cutover.stop != WriteBlockMethod::ByHand {
             return;
         }
-        let round = job.cutover.as_deref();
+        let round = job.attempt();
         let stopped = round.is_some_and(|round| {
             round.stopped_by_hand && !round.dry_run && round.step.is_before_commit()
         });
-        let (waits, leads) = (job.waits_for_hand(), job.authority == Side::Source);
+        let (waits, leads) = (job.waits_for_hand(), job.active_side() == Side::Source);
         if waits && self.chance(200) {
             self.source.write_block = Some(ModelWriteBlock {
                 closed: true,

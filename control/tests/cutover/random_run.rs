@@ -15,7 +15,7 @@ impl CutoverWorld {
             self.tick();
         }
         let job = self.model.state.job(JOB);
-        let cutover = job.and_then(|job| job.cutover.as_deref());
+        let cutover = job.and_then(|job| job.attempt());
         let step = cutover.map(|cutover| cutover.step);
         self.violations
             .push(format!("liveness: no {what}; {step:?}"));
@@ -40,8 +40,9 @@ impl CutoverWorld {
             }
             self.run_until("cutover", |world| !world.is_cutting_over());
             let job = self.model.state.job(JOB).expect("the job exists");
-            let step = job.cutover.as_deref().map(|cutover| cutover.step);
-            if self.violations.is_empty() && (job.authority, step) != (to, Some(CutoverStep::Done))
+            let step = job.attempt().map(|cutover| cutover.step);
+            if self.violations.is_empty()
+                && (job.active_side(), step) != (to, Some(CutoverStep::Done))
             {
                 self.violations.push(format!(
                     "liveness: cutover to the {to} did not finish without faults: {step:?}"

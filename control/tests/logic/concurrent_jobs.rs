@@ -289,10 +289,9 @@ impl World {
         // Setting a switch takes one connection, so the members of a group all do that at once.
         let sets_switch = |job: &Job| {
             job.is_group_member()
-                && job
-                    .cutover
-                    .iter()
-                    .any(|it| matches!(it.step, CutoverStep::Closing | CutoverStep::Opening))
+                && job.attempt().is_some_and(|it| {
+                    matches!(it.step, CutoverStep::Closing | CutoverStep::Opening)
+                })
         };
         let working = self.working_migrations().into_iter();
         let sessions = working.map(|(id, units)| {
@@ -308,7 +307,7 @@ impl World {
     fn cut_over(&mut self, job: JobId) {
         self.apply(Command::Switch(SwitchRequest {
             job,
-            to: self.job(job).authority.other(),
+            to: self.job(job).active_side().other(),
             dry_run: false,
             without_reverse: false,
         }));
@@ -533,7 +532,7 @@ fn simulate(seed: u64, bug: Option<InjectedBug>) -> Result<usize, &'static str> 
     world.run(120)?;
     require(!world.is_overcommitted(), "streams_spread_out")?;
     let jobs = world.model.state.jobs();
-    let cutovers = jobs.filter(|(_, job)| job.stream.is_some()).count();
+    let cutovers = jobs.filter(|(_, job)| job.reverse_job().is_some()).count();
     for _ in 0..50 {
         for job in world.admitted.clone() {
             world.set_intent(job, Intent::Run);

@@ -470,7 +470,7 @@ fn format_state(state: &State) -> Vec<String> {
         let name = task.kind.name();
         lines.push(format!("{no} {} {name}{to} {stage}", task.epoch));
     }
-    for (table, verdict) in job.verdicts.iter().enumerate() {
+    for (table, verdict) in job.verdicts().enumerate() {
         let (done, ranges) = (verdict.ranges_done, verdict.ranges);
         let (one, two) = (verdict.at_source.rows, verdict.at_target.rows);
         let missing = verdict.counts.missing;

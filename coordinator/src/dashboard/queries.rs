@@ -147,8 +147,8 @@ fn samples(state: &State, view: &ClusterView) -> Samples {
             id,
             phase: job.phase(),
             intent: job.intent,
-            rows: (job.phase() == Phase::Copying || !job.verdicts.is_empty())
-                .then(|| rows.chain(job.verdicts.iter().map(rows_compared)).sum()),
+            rows: (job.phase() == Phase::Copying || job.verdicts().next().is_some())
+                .then(|| rows.chain(job.verdicts().map(rows_compared)).sum()),
             changes_per_second: replication.as_ref().map(|it| it.applied_per_second.rows()),
             lag_ms: replication.and_then(|it| it.lag_ms),
         }
@@ -258,7 +258,7 @@ fn last_verification(state: &State, parent: &JobStatus) -> Option<Verification> 
             .saturating_sub(job.tables.skipped().count())
     };
     Some(Verification {
-        is_partial: is_sampled || job.verdicts.len() < tables(stream),
+        is_partial: is_sampled || job.verdicts().count() < tables(stream),
         job: job.spec.name.clone(),
         phase: job.phase(),
         ended_at_ms: job.ended_at(),

@@ -169,7 +169,7 @@ fn table_context(state: &State, status: &JobStatus) -> TableContext {
 
 fn differences_by_table(comparison: &Job) -> BTreeMap<String, u64> {
     let tables = comparison.plan.iter().flat_map(|plan| &plan.tables);
-    let counts = tables.zip(&comparison.verdicts);
+    let counts = tables.zip(comparison.verdicts());
     counts
         .map(|(table, it)| (table.source.full_name(), it.counts.differing()))
         .collect()

@@ -144,7 +144,7 @@ fn observe_group<'a>(
     let group = job.group().filter(|_| is_running)?;
     let is_shared = match event {
         NotifyEvent::CaughtUp | NotifyEvent::Differences => true,
-        NotifyEvent::Stalled => job.cutover.iter().any(|it| !it.step.is_over()),
+        NotifyEvent::Stalled => job.attempt().is_some_and(|it| !it.step.is_over()),
         NotifyEvent::Failed | NotifyEvent::LowHeadroom => false,
     };
     if !is_shared || !group.is_primary() {
@@ -213,7 +213,7 @@ fn unfit_rows(job: &Job) -> Option<Condition> {
 }
 
 fn differences(job: &Job) -> Option<Condition> {
-    let at = match &job.cutover {
+    let at = match job.attempt() {
         Some(attempt) if !job.phase().is_ended() => attempt.asked_at,
         _ => job.phase_since,
     };

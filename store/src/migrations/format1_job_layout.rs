@@ -1,9 +1,10 @@
-//! Gathers the fields of a job that describe its end and its work units. The steps that read those
+//! Gathers the fields of a job that describe its kind, its end and its work units. The steps that read those
 //! fields come earlier, and use the names of format 1.
 
 use rmpv::Value;
 
-use common::stored::document::{Document, Edit};
+use common::archive::is_archive;
+use common::stored::document::{Document, Edit, entries};
 
 pub(super) fn migrate_job(job: &mut Document) {
     rename(job, "waits", "is_on_hold");
@@ -26,6 +27,52 @@ pub(super) fn migrate_job(job: &mut Document) {
     }
     job.set_field("units", units);
     separate_stage_and_run(job);
+    gather_kind(job);
+}
+
+/// Every job had the fields of all kinds, and its kind followed from its options.
+fn gather_kind(job: &mut Document) {
+    let mut evidence = job.take_field("cutover_evidence").unwrap_or(Value::Nil);
+    if let Some(share) = evidence.take_field("table_share") {
+        job.set_field("table_share", share);
+    }
+    let mut gather = |mut owner: Value, fields: &[(&str, &str)]| {
+        entries(&mut owner);
+        for (old, new) in fields {
+            if let Some(value) = job.take_field(old) {
+                owner.set_field(new, value);
+            }
+        }
+        owner
+    };
+    let cutover_fields = [
+        ("authority", "active_side"),
+        ("cutover", "attempt"),
+        ("stream", "reverse_job"),
+        ("left", "leftovers"),
+    ];
+    let cutover = gather(evidence, &cutover_fields);
+    let findings_fields = [("verdicts", "verdicts"), ("differing", "differing")];
+    let findings = gather(Value::Nil, &findings_fields);
+    let (spec, purpose) = (&job["spec"], &job["spec"]["purpose"]);
+    let is_archive = is_archive(spec["target"]["url"].as_str().unwrap_or_default());
+    let kind = if !purpose["verify"].is_nil() {
+        record([("comparison", findings)])
+    } else if !purpose["repair"].is_nil() {
+        record([("repair", findings)])
+    } else if purpose.as_str() == Some("assess") {
+        record([("assessment", findings)])
+    } else if !spec["reload"].is_nil() {
+        "reload".into()
+    } else if !spec["reverse"].is_nil() {
+        "reverse".into()
+    } else if is_archive && cutover["attempt"].is_nil() {
+        // A backup could begin a cutover, which it must still be able to roll back.
+        "backup".into()
+    } else {
+        record([("migration", cutover)])
+    };
+    job.set_field("kind", kind);
 }
 
 /// The phase of an ended job was its outcome, and another field had the phase in which it failed.

@@ -164,8 +164,8 @@ fn assert_job_is_kept(old: &Value, job: &Job, place: &str) {
         assert_kept(&old["failed_in"], &job.stage, place);
     }
     let active_side = old["authority"].as_str().unwrap_or("source");
-    assert_kept(&active_side.into(), &job.authority, place);
-    let attempt = job.cutover.as_ref();
+    assert_kept(&active_side.into(), &job.active_side(), place);
+    let attempt = job.attempt();
     assert_kept(&old["cutover"]["round"], &attempt.map(|it| it.round), place);
     assert_kept(&old["cutover"]["step"], &attempt.map(|it| it.step), place);
     // A partition's stage includes its commit decision.

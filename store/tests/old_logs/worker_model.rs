@@ -79,7 +79,7 @@ fn must_complete(job: &Job) -> bool {
 fn act_as_operator(model: &mut ClusterModel, resumed: &mut BTreeSet<JobId>) {
     let command_for = |(id, job): (JobId, &Job)| {
         let is_stopped = job.phase() == Phase::Failed || job.intent == Intent::Pause;
-        let attempt = job.cutover.as_ref().filter(|it| !it.step.is_over());
+        let attempt = job.attempt().filter(|it| !it.step.is_over());
         Some(match attempt.map(|it| (it.step, it.round)) {
             _ if is_stopped && job.ending().is_none() && resumed.insert(id) => Command::SetIntent {
                 job: id,

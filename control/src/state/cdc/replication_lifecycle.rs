@@ -251,7 +251,7 @@ impl Job {
         let has_started = |task: &Task| task.kind == TaskKind::Objects && task.epoch > Epoch(0);
         let has_writers = |plan: &Plan| schema_changes::writing_objects(plan).next().is_some();
         let may_remove =
-            self.authority.is_source() && !self.is_cutting_over() && !self.has_legacy_plan();
+            self.active_side().is_source() && !self.is_cutting_over() && !self.has_legacy_plan();
         if may_remove
             && self.plan.as_deref().is_some_and(has_writers)
             && self.units.task_list().iter().any(has_started)

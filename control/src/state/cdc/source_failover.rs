@@ -8,7 +8,7 @@
 //! job continues from them, and stops if a partition or the change log that it needs is missing.
 //! The next table sync checks the rest: definitions, and the results of earlier syncs and reloads.
 
-use crate::state::{Applied, EventKind, Job, PartitionStage, Phase, Rejected, State};
+use crate::state::{Applied, EventKind, Job, PartitionStage, Phase, Rejected, Stage, State};
 use common::base::error_code::{Code, Failure};
 use common::base::id::{JobId, Millis, PartitionNo};
 use common::base::remedy::Remedy;
@@ -94,7 +94,7 @@ impl State {
         let job = self.existing_job(id);
         job.accept_new_target(failure);
         // The earlier phases build all indexes again when they restart.
-        let has_finished_work = job.effective_phase() >= Phase::Following || job.resync.is_some();
+        let has_finished_work = job.has_passed(Stage::Indexing) || job.resync.is_some();
         job.sync_queue.has_new_target |=
             failure.code == Code::TargetOther && job.is_followed() && has_finished_work;
         if failure.code == Code::TargetOther && job.is_resyncing() && !job.awaits_source() {

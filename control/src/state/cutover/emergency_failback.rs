@@ -12,7 +12,7 @@ impl Job {
     /// Returns whether enabling writes on the new side has failed so often that it may be
     /// permanently lost.
     pub fn lacks_new_side(&self) -> bool {
-        let round = self.cutover.as_deref();
+        let round = self.attempt();
         let Some(cutover) = round.filter(|cutover| cutover.step == CutoverStep::Opening) else {
             return false;
         };
@@ -30,7 +30,8 @@ impl Job {
     pub(crate) fn has_failing_hook(&self) -> bool {
         let steps = [CutoverStep::Switching, CutoverStep::Releasing];
         let mut tasks = self.units.index().tasks.iter().map(|no| &self.units[no]);
-        { self.cutover.as_deref() }.is_some_and(|cutover| steps.contains(&cutover.step))
+        self.attempt()
+            .is_some_and(|cutover| steps.contains(&cutover.step))
             && tasks.any(|task| {
                 matches!(task.kind, TaskKind::Cutover(_))
                     && task.last_failure.is_some()
@@ -41,12 +42,12 @@ impl Job {
     /// Ends the current attempt, whose hook keeps failing, in favor of `next`. Clients may have been
     /// unable to write all along, and must be resumed even if `next` is rolled back.
     pub(super) fn hand_over_attempt(&mut self, next: &mut CutoverAttempt) {
-        let stopped_at = self.cutover.as_deref().and_then(|before| before.stopped_at);
+        let stopped_at = self.attempt().and_then(|before| before.stopped_at);
         if let Some(stopped_at) = stopped_at {
             next.switch.blocked_ms = next.asked_at.since(stopped_at);
         }
         if self.has_paused_clients() {
-            let (hook, authority) = (HookKind::Release, self.authority);
+            let (hook, authority) = (HookKind::Release, self.active_side());
             let release = CutoverOperation::Hook { hook, authority };
             next.once_more.push((release, Millis(0)));
         }
@@ -63,21 +64,24 @@ impl State {
             .jobs
             .get_mut(&id)
             .expect("the caller checked that the job exists");
-        let Some(before) = job.cutover.take() else {
+        let Some(cutover) = job.kind.cutover_mut() else {
+            return;
+        };
+        let Some(before) = cutover.attempt.clone() else {
             return;
         };
         let (round, to) = (before.round + 1, before.to.other());
-        let reverse_job = job.stream.take();
-        job.authority = to;
-        // This must follow the switch, so that a pending task to block the now active side is also
-        // dropped.
-        job.drop_step_tasks();
-        job.cutover = Some(Box::new(CutoverAttempt {
+        let reverse_job = cutover.reverse_job;
+        cutover.attempt = Some(CutoverAttempt {
             step: CutoverStep::Opening,
             stopped_at: before.stopped_at,
             dropped: before.dropped,
             ..CutoverAttempt::new(round, to, id, now)
-        }));
+        });
+        cutover.commit();
+        // This must follow the switch, so that a pending task to block the now active side is also
+        // dropped.
+        job.drop_step_tasks();
         // The lost side may have enabled writes just before it failed, so block them if it returns.
         job.add_cutover_task(CutoverOperation::Close);
         let dry_run = false;

@@ -23,22 +23,21 @@ impl Job {
     }
 
     pub(crate) fn cutover_step(&self) -> Option<CutoverStep> {
-        self.cutover.as_deref().map(|attempt| attempt.step)
+        self.attempt().map(|attempt| attempt.step)
     }
 
     /// Returns whether all members of the job's group are switching to one database.
     fn shares_new_side(&self) -> bool {
         let shared = self.group().and_then(GroupMember::shared_side);
-        self.cutover
-            .iter()
-            .any(|attempt| shared == Some(attempt.to))
+        self.attempt()
+            .is_some_and(|attempt| shared == Some(attempt.to))
     }
 
     /// Returns false if the primary enables writes on the active side for this member.
     fn opens_active_side(&self) -> bool {
         !self
             .group()
-            .is_some_and(|it| it.delegates_write_block(&self.spec, self.authority))
+            .is_some_and(|it| it.delegates_write_block(&self.spec, self.active_side()))
     }
 
     /// Returns whether the task enables writes on a new database without which the group has continued.
@@ -62,7 +61,8 @@ impl Job {
             "the group has switched, but writes could not be enabled on the {} of job {} ({why}); \
              restore that server, and Sterna enables them; if it is permanently lost, see \
              docs/operations/groups.md",
-            self.authority, self.spec.name
+            self.active_side(),
+            self.spec.name
         ))
     }
 
@@ -87,7 +87,7 @@ impl State {
         self.job_mut(id)?;
         let members = self.members_with(id);
         let jobs = || members.iter().map(|id| &self.jobs[id]);
-        let attempts = || jobs().filter_map(|job| job.cutover.as_deref());
+        let attempts = || jobs().filter_map(|job| job.attempt());
         if let Some(active) = attempts().find(|attempt| !attempt.step.is_over()) {
             if (active.to, active.dry_run) == (to, dry_run) {
                 // A retry of the same request, whose response was lost.
@@ -145,7 +145,7 @@ impl State {
     pub fn deferred_checkpoints(&self) -> BTreeSet<JobId> {
         self.active_jobs()
             .filter(|(_, job)| job.group().is_some_and(|it| it.members.len() > 1))
-            .filter_map(|(_, job)| job.cutover.as_deref())
+            .filter_map(|(_, job)| job.attempt())
             .filter(|attempt| attempt.step < CutoverStep::Draining)
             .map(|attempt| attempt.stream)
             .collect()
@@ -161,7 +161,7 @@ impl State {
             .iter()
             .find(|id| self.has_finished_step(**id, CutoverStep::Opening))?;
         let (lost, open) = (&self.jobs[lost], &self.jobs[open]);
-        let (side, lost, open) = (lost.authority, &lost.spec.name, &open.spec.name);
+        let (side, lost, open) = (lost.active_side(), &lost.spec.name, &open.spec.name);
         Some(format!(
             "the {side} of job {open} already accepts writes, so the group cannot switch back \
              without the {side} of job {lost}; the switch continues without that server"
@@ -230,7 +230,7 @@ impl State {
     /// Returns whether all members of the job's group have installed their write blocks and objects.
     pub(super) fn is_group_armed(&self, id: JobId) -> bool {
         self.members_with(id).into_iter().all(|id| {
-            self.jobs[&id].cutover.as_deref().is_some_and(|attempt| {
+            self.jobs[&id].attempt().is_some_and(|attempt| {
                 attempt.switch.is_armed
                     || (attempt.step == CutoverStep::Arming && self.idle_attempt(id).is_some())
             })
@@ -287,7 +287,7 @@ impl State {
             self.begin_step(id, CutoverStep::Switching);
             let job = self.existing_job(id);
             let found = job.describe_pending_opening();
-            if let Some((found, attempt)) = found.zip(job.cutover.as_deref_mut()) {
+            if let Some((found, attempt)) = found.zip(job.kind.attempt_mut()) {
                 let check =
                     Check::warning("writes-enabled", attempt.to.end(), Code::CheckFound, found);
                 attempt
@@ -299,7 +299,7 @@ impl State {
 
     /// Returns the job's step, and whether the first half of `Arming` is done.
     fn cutover_stage(&self, id: JobId) -> Option<(CutoverStep, bool)> {
-        let attempt = self.jobs[&id].cutover.as_deref()?;
+        let attempt = self.jobs[&id].attempt()?;
         Some((attempt.step, attempt.switch.is_armed))
     }
 

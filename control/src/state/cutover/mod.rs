@@ -16,6 +16,7 @@ mod lockstep;
 mod manual_write_block;
 mod reverse_replication;
 mod rollback_and_cleanup;
+pub(super) mod state;
 mod step_transitions;
 mod sync_schema;
 mod verification;
@@ -23,8 +24,8 @@ mod worker_affinity;
 
 use self::attempt::SwitchProgress;
 use super::{
-    Applied, CutoverAttempt, CutoverStep, EventKind, Intent, Job, Phase, Rejected, State,
-    SwitchRequest,
+    Applied, Cutover, CutoverAttempt, CutoverStep, EventKind, Intent, Job, Kind, Phase, Rejected,
+    State, SwitchRequest,
 };
 use crate::state::Stage;
 use common::base::error_code::{Code, Failure};
@@ -57,7 +58,7 @@ impl State {
         switch: SwitchProgress,
     ) -> Result<Applied, Rejected> {
         let job = self.job_mut(id)?;
-        let before = job.cutover.as_deref();
+        let before = job.attempt();
         let replaces_attempt = job.is_cutting_over();
         // During a dry run, the last real attempt stays visible in the status.
         let last = match before {
@@ -99,7 +100,9 @@ impl State {
         }
         attempt.dropped = job.tables.skipped().collect();
         job.expire_server_pins();
-        job.cutover = Some(Box::new(attempt));
+        if let Some(cutover) = job.kind.cutover_mut() {
+            cutover.attempt = Some(attempt);
+        }
         self.log(Some(id), EventKind::CutoverAsked { round, to, dry_run });
         self.begin_step(id, CutoverStep::Checking);
         Ok(Applied::Done)
@@ -187,9 +190,8 @@ impl State {
             let job = &self.jobs[member];
             job.needs_late_write_check()
                 && job
-                    .cutover
-                    .iter()
-                    .any(|it| now.since(it.step_since) > valid_ms)
+                    .attempt()
+                    .is_some_and(|it| now.since(it.step_since) > valid_ms)
         }));
         if outdated.is_empty() {
             for member in members {
@@ -229,13 +231,11 @@ impl State {
 
     fn commit_attempt(&mut self, id: JobId) {
         let job = self.existing_job(id);
-        let Some(cutover) = job.cutover.as_deref() else {
+        let Some(attempt) = job.kind.cutover_mut().and_then(Cutover::commit) else {
             return;
         };
-        let (round, to, settled) = (cutover.round, cutover.to, cutover.settled.clone());
-        let (stream, reverse) = (cutover.stream, cutover.reverse);
-        job.authority = to;
-        job.stream = reverse;
+        let (round, to, settled) = (attempt.round, attempt.to, attempt.settled.clone());
+        let (stream, reverse) = (attempt.stream, attempt.reverse);
         self.log(
             Some(id),
             EventKind::AuthorityChanged {
@@ -267,7 +267,7 @@ impl State {
         round: u32,
         step: CutoverStep,
     ) -> Result<&mut CutoverAttempt, Rejected> {
-        let cutover = self.job_mut(id)?.cutover.as_deref_mut();
+        let cutover = self.job_mut(id)?.kind.attempt_mut();
         cutover
             .filter(|cutover| cutover.round == round && cutover.step == step)
             .ok_or_else(|| wrong_state("the cutover is no longer at that step"))
@@ -298,13 +298,13 @@ impl State {
         }
         job.complete = true;
         // The target lacks the source's later writes, whatever the last switch has verified.
-        if has_stopped && job.authority.is_source() {
+        if has_stopped && job.active_side().is_source() {
             for totals in job.totals.iter_mut() {
                 totals.verified = false;
             }
         }
         // After a failback, no write stop follows in which these tables could be synced.
-        if job.authority.is_source() {
+        if job.active_side().is_source() {
             for table in job.final_sync_tables() {
                 job.totals[table.0 as usize].verified = false;
             }
@@ -326,7 +326,7 @@ impl State {
         };
         let name = job.command_name();
         if let Some(reverse) = &job.spec.reverse {
-            let over = |main: &Job| matches!(main.phase(), Phase::Completed | Phase::Cancelled);
+            let over = |main: &Job| main.is_finished();
             if intent == Intent::Cancel && self.jobs.get(&reverse.of).is_none_or(over) {
                 // Allow a retry of the cleanup, since a leftover replication slot retains WAL.
                 return Ok(());
@@ -345,7 +345,7 @@ impl State {
             let what = format!(
                 "the job was cut over and applications write to the {}; to end it, run \
                  `sterna complete -j {name}`",
-                job.authority
+                job.active_side()
             );
             return Err(wrong_state(what));
         }
@@ -356,14 +356,14 @@ impl State {
 impl Job {
     /// Returns whether a cutover attempt is in progress.
     pub fn is_cutting_over(&self) -> bool {
-        let cutover = self.cutover.as_deref();
+        let cutover = self.attempt();
         cutover.is_some_and(|cutover| !cutover.step.is_over())
     }
 
     /// Returns whether this attempt's write block can be bypassed, so that the change log must be
     /// checked for late writes.
     fn needs_late_write_check(&self) -> bool {
-        let cutover = self.cutover.as_deref();
+        let cutover = self.attempt();
         let to_target = cutover.is_some_and(|cutover| cutover.to == Side::Target);
         to_target && !self.spec.cutover.stop.is_triggers()
     }
@@ -377,10 +377,15 @@ impl Job {
         let Some(plan) = &self.plan else {
             return Err(wrong_state(format!("the job is {}", self.phase())));
         };
-        if self.spec.reload.is_some() || self.spec.reverse.is_some() {
+        if matches!(self.kind, Kind::Reload | Kind::Reverse) {
             return Err(wrong_state(
                 "this is an internal reload or reverse replication job; cut over its parent \
                  job instead",
+            ));
+        }
+        if self.kind.cutover().is_none() {
+            return Err(wrong_state(
+                "only a migration into a database can be cut over",
             ));
         }
         if plan.follow != FollowMode::Live {
@@ -402,7 +407,7 @@ impl Job {
         if self.intent != Intent::Run {
             return Err(wrong_state("the job is paused"));
         }
-        if self.authority == to {
+        if self.active_side() == to {
             return Err(wrong_state(format!("the {to} is already the active side")));
         }
         if self.phase() == Phase::CutOver && !self.tables.are_all_replicated() {

@@ -23,7 +23,7 @@ impl State {
     pub fn stream_of(&self, id: JobId) -> Option<(JobId, &Job)> {
         let job = self.jobs.get(&id)?;
         let stream = match job.phase() {
-            Phase::CutOver | Phase::Completed => job.stream?,
+            Phase::CutOver | Phase::Completed => job.reverse_job()?,
             _ => id,
         };
         Some((stream, self.jobs.get(&stream)?))
@@ -68,7 +68,7 @@ impl State {
     /// Returns the job's reverse replication jobs that are neither completed nor cancelled.
     pub(crate) fn reverse_jobs(&self, id: JobId) -> Vec<JobId> {
         let parent_of = |job: &Job| job.spec.reverse.as_ref().map(|reverse| reverse.of);
-        let left = |job: &Job| !matches!(job.phase(), Phase::Completed | Phase::Cancelled);
+        let left = |job: &Job| !job.is_finished();
         let all = self.jobs.iter();
         all.filter(|(_, job)| parent_of(job) == Some(id) && left(job))
             .map(|(id, _)| *id)
@@ -95,7 +95,7 @@ impl State {
             .jobs
             .get_mut(&id)
             .expect("the caller checked that the job exists");
-        let Some(cutover) = job.cutover.as_deref_mut() else {
+        let Some(cutover) = job.kind.attempt_mut() else {
             return;
         };
         cutover.reverse = Some(JobId(number));
@@ -180,7 +180,7 @@ impl State {
     /// Returns whether the reverse replication job, if one is needed, is planned and has its start
     /// position, fence and checkpoint.
     pub(super) fn is_reverse_ready(&self, id: JobId) -> bool {
-        let Some(cutover) = self.jobs[&id].cutover.as_deref() else {
+        let Some(cutover) = self.jobs[&id].attempt() else {
             return false;
         };
         let Some(stream) = cutover.reverse.and_then(|id| self.jobs.get(&id)) else {

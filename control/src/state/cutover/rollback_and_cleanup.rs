@@ -24,7 +24,7 @@ impl State {
         let mut members = self.members_with(id);
         members.retain(|id| self.job(*id).is_some_and(Job::is_cutting_over));
         let job = self.job_mut(members.first().copied().unwrap_or(id))?;
-        let active = { job.cutover.as_deref() }.filter(|cutover| !cutover.step.is_over());
+        let active = job.attempt().filter(|cutover| !cutover.step.is_over());
         let Some(cutover) = active else {
             return Err(wrong_state("no cutover of the job is in progress"));
         };
@@ -45,7 +45,7 @@ impl State {
                 let what = format!(
                     "the cutover is past its commit point and the {} is the active side; use \
                      `sterna reverse` to fail back",
-                    job.authority
+                    job.active_side()
                 );
                 return Err(wrong_state(what));
             }
@@ -90,7 +90,7 @@ impl State {
         if left.is_empty() {
             return;
         }
-        if let Some(cutover) = job.cutover.as_deref_mut()
+        if let Some(cutover) = job.kind.attempt_mut()
             && let Some(failure) = &mut cutover.failure
         {
             failure.what = format!("{}; {}", failure.what, left.join("; "));
@@ -124,7 +124,7 @@ impl State {
         let mut once_more = job.orphaned_hook_actions();
         once_more.extend(drops_objects.then_some((CutoverOperation::TakeBack, Millis(0))));
         job.drop_step_tasks();
-        let Some(cutover) = job.cutover.as_deref_mut() else {
+        let Some(cutover) = job.kind.attempt_mut() else {
             return;
         };
         let (round, stream, reverse) = (cutover.round, cutover.stream, cutover.reverse.take());
@@ -192,7 +192,7 @@ impl State {
         let Some(main) = self.cutover_owner(id) else {
             return self.jobs.get(&id).is_some_and(Job::retries_indefinitely);
         };
-        let cutover = self.jobs[&main].cutover.as_deref();
+        let cutover = self.jobs[&main].attempt();
         let Some(step) = cutover.map(|cutover| cutover.step) else {
             return false;
         };
@@ -219,6 +219,12 @@ impl Job {
         self.phase() == Phase::CutOver && self.ending().is_none()
     }
 
+    fn record_leftover(&mut self, message: String) {
+        if let Some(cutover) = self.kind.cutover_mut() {
+            cutover.leftovers.push(message);
+        }
+    }
+
     fn has_open_follow(&self) -> bool {
         let mut open = self.units.index().tasks.iter();
         open.any(|no| matches!(self.units[no].kind, TaskKind::Follow { .. }))
@@ -237,22 +243,22 @@ impl Job {
     }
 
     pub(super) fn add_unblock_task(&mut self) {
-        let side = self.authority;
+        let side = self.active_side();
         self.add_cutover_task(CutoverOperation::Open { side });
     }
 
     pub(super) fn add_resume_clients_task(&mut self) {
         if self.has_paused_clients() {
-            self.add_hook(HookKind::Release, self.authority);
+            self.add_hook(HookKind::Release, self.active_side());
         }
     }
 
     pub(super) fn add_release_tasks(&mut self) {
-        self.add_hook(HookKind::Release, self.authority);
+        self.add_hook(HookKind::Release, self.active_side());
         let mut once_more = self.orphaned_hook_actions();
         // A delayed write block on the old side is harmless after the commit point.
         once_more.retain(|(act, _)| matches!(act, CutoverOperation::Hook { .. }));
-        if let Some(cutover) = self.cutover.as_deref_mut() {
+        if let Some(cutover) = self.kind.attempt_mut() {
             cutover.once_more = once_more;
         }
     }
@@ -278,8 +284,8 @@ impl Job {
                 .iter()
                 .any(|plan| plan.strategy.scopes_write_blocks);
         // The rollback of a dry run drops no background task, so none needs to be replaced.
-        if let Some(attempt) = self.cutover.as_deref().filter(|it| is_due && !it.dry_run) {
-            let side = self.authority;
+        if let Some(attempt) = self.attempt().filter(|it| is_due && !it.dry_run) {
+            let side = self.active_side();
             let mut task = self.cutover_task(attempt, CutoverOperation::Disarm { side });
             task.held = true;
             self.units.add_task(TaskKind::Cutover(Box::new(task)));
@@ -301,7 +307,7 @@ impl Job {
     /// Adds the compensating tasks that were deferred to the end of the attempt. Returns false if
     /// there are none.
     pub(super) fn add_deferred_actions(&mut self) -> bool {
-        let round = self.cutover.as_deref_mut();
+        let round = self.kind.attempt_mut();
         let once_more = round.map(|cutover| std::mem::take(&mut cutover.once_more));
         let before = self.units.task_list().len();
         for (act, not_before) in once_more.unwrap_or_default() {
@@ -317,7 +323,7 @@ impl Job {
     /// running, and could block, pause or switch clients too late. Clients are released again after
     /// its timeout, and no new attempt starts before that.
     fn orphaned_hook_actions(&self) -> Vec<(CutoverOperation, Millis)> {
-        let (round, authority) = (self.cutover.as_deref(), self.authority);
+        let (round, authority) = (self.attempt(), self.active_side());
         let mut repeats = Vec::new();
         for task in self.units.task_list() {
             let TaskKind::Cutover(step) = &task.kind else {
@@ -373,7 +379,7 @@ impl Job {
             let why = task.last_failure.as_ref();
             let why = why.map_or("its worker was lost", |why| why.what.as_str());
             let left = leftover_write_block_message(*side, why);
-            self.left.push(left);
+            self.record_leftover(left);
             self.units.set_task_stage(no, TaskStage::Dropped);
         }
     }
@@ -393,12 +399,12 @@ impl Job {
                 // Nothing will block writes on the unreachable side if it returns.
                 let why = task.last_failure.as_ref();
                 let why = why.map_or("the server was unreachable", |why| why.what.as_str());
-                let left = leftover_write_block_message(self.authority.other(), why);
-                self.left.push(left);
+                let left = leftover_write_block_message(self.active_side().other(), why);
+                self.record_leftover(left);
             }
             self.units.set_task_stage(no, TaskStage::Dropped);
         }
-        let side = self.authority;
+        let side = self.active_side();
         self.add_cutover_task(CutoverOperation::Disarm { side });
         if lift {
             let side = side.other();

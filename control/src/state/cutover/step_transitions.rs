@@ -45,7 +45,7 @@ impl State {
     /// Returns a failure if a schema change has stopped replication during the cutover. The new
     /// side can then never catch up, so writes are unblocked without waiting for the timeout.
     fn stalled_cutover_failure(&self, id: JobId) -> Option<Failure> {
-        let cutover = self.jobs.get(&id)?.cutover.as_deref()?;
+        let cutover = self.jobs.get(&id)?.attempt()?;
         if cutover.step.stops_writes() || cutover.step == CutoverStep::Defining {
             self.schema_change_during_cutover(id)
         } else {
@@ -57,7 +57,7 @@ impl State {
     /// or conflicts with the job's rules.
     fn missing_reverse_failure(&self, id: JobId) -> Option<Failure> {
         let job = self.jobs.get(&id)?;
-        let cutover = job.cutover.as_deref()?;
+        let cutover = job.attempt()?;
         let is_requested = job.needs_reverse(cutover) && !cutover.dry_run;
         if !is_requested || cutover.reverse.is_some() || !cutover.step.is_before_commit() {
             return None;
@@ -86,7 +86,7 @@ impl State {
     pub(crate) fn cutover_owner(&self, id: JobId) -> Option<JobId> {
         let job = self.jobs.get(&id)?;
         let main = job.spec.reverse.as_ref().map_or(id, |reverse| reverse.of);
-        let cutover = self.jobs.get(&main)?.cutover.as_deref()?;
+        let cutover = self.jobs.get(&main)?.attempt()?;
         let concerned = [Some(main), Some(cutover.stream), cutover.reverse];
         (!cutover.step.is_over() && concerned.contains(&Some(id))).then_some(main)
     }
@@ -95,14 +95,14 @@ impl State {
     /// Such a job must not be delayed.
     pub fn is_waited_for(&self, id: JobId) -> bool {
         let main = self.cutover_owner(id).and_then(|id| self.jobs.get(&id));
-        let round = main.and_then(|main| main.cutover.as_deref());
+        let round = main.and_then(|main| main.attempt());
         round.is_some_and(|round| round.step != CutoverStep::Checking)
     }
 
     /// Returns the current attempt if all tasks of its current step are done.
     pub(super) fn idle_attempt(&self, id: JobId) -> Option<&CutoverAttempt> {
         let job = self.jobs.get(&id)?;
-        let cutover = job.cutover.as_deref()?;
+        let cutover = job.attempt()?;
         // After the commit point, the cutover does not wait for the old replication job to end.
         let before = cutover.step.is_before_commit() || cutover.step == CutoverStep::Disarming;
         let stream = self.jobs.get(&cutover.stream).filter(|_| before);
@@ -143,7 +143,7 @@ impl State {
             .jobs
             .get_mut(&id)
             .expect("the caller checked that the job exists");
-        let Some(cutover) = job.cutover.as_deref_mut() else {
+        let Some(cutover) = job.kind.attempt_mut() else {
             return;
         };
         if cutover.step != step {
@@ -222,7 +222,7 @@ impl State {
         };
         let needs_reverse = self.jobs[&id].needs_reverse(attempt);
         let job = self.existing_job(id);
-        let switch = job.cutover.as_mut().map(|attempt| &mut attempt.switch);
+        let switch = job.kind.attempt_mut().map(|attempt| &mut attempt.switch);
         let Some(switch) = switch.filter(|switch| !switch.is_armed) else {
             return;
         };
@@ -240,7 +240,7 @@ impl State {
     fn add_follow_up_tasks(&mut self, id: JobId) -> bool {
         let now = self.now;
         let job = self.existing_job(id);
-        match job.cutover.as_deref_mut() {
+        match job.kind.attempt_mut() {
             Some(cutover) if cutover.step == CutoverStep::Defining => {
                 self.add_schema_sync_tasks(id)
             }
@@ -336,7 +336,7 @@ impl CutoverAttempt {
 impl Job {
     /// Removes a deferred action from the current attempt. Returns whether there was one.
     fn take_deferred(&mut self, action: &CutoverOperation) -> bool {
-        self.cutover.as_deref_mut().is_some_and(|cutover| {
+        self.kind.attempt_mut().is_some_and(|cutover| {
             let count = cutover.once_more.len();
             cutover.once_more.retain(|(other, _)| other != action);
             cutover.once_more.len() < count
@@ -357,7 +357,7 @@ impl Job {
             CutoverOperation::CheckDefinitions => self.with_omissions_check(result),
             _ => result,
         };
-        let attempt = self.cutover.as_deref_mut();
+        let attempt = self.kind.attempt_mut();
         let Some(cutover) = attempt.filter(|cutover| cutover.round == step.round) else {
             return Err(wrong_state("that cutover attempt has already ended"));
         };
@@ -409,7 +409,7 @@ impl Job {
     }
 
     pub(super) fn add_cutover_task(&mut self, act: CutoverOperation) {
-        if let Some(cutover) = self.cutover.as_deref() {
+        if let Some(cutover) = self.attempt() {
             self.units
                 .add_task(TaskKind::Cutover(Box::new(self.cutover_task(cutover, act))));
         }
@@ -442,7 +442,7 @@ impl Job {
 
     /// Returns whether the current attempt has added a task that calls this hook.
     pub(super) fn has_hook_task(&self, kind: HookKind) -> bool {
-        let round = self.cutover.as_deref().map(|cutover| cutover.round);
+        let round = self.attempt().map(|cutover| cutover.round);
         self.units.task_list().iter().any(|task| match &task.kind {
             TaskKind::Cutover(step) => {
                 matches!(step.act, CutoverOperation::Hook { hook, .. } if hook == kind)
@@ -466,13 +466,12 @@ impl Job {
             TaskKind::Release => true,
             // A new attempt waits for this task, which could otherwise drop that attempt's triggers.
             TaskKind::Cutover(step) if step.drops_only_triggers() => self
-                .cutover
-                .iter()
-                .all(|attempt| attempt.dry_run || attempt.step.is_over()),
+                .attempt()
+                .is_none_or(|attempt| attempt.dry_run || attempt.step.is_over()),
             TaskKind::Cutover(step) if self.is_pending_opening(step) => true,
             // Blocks writes on a side that was unreachable during an emergency failback.
             TaskKind::Cutover(step) => {
-                step.act == CutoverOperation::Close && step.to == self.authority
+                step.act == CutoverOperation::Close && step.to == self.active_side()
             }
             _ => false,
         }

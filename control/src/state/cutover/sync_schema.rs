@@ -22,7 +22,7 @@ impl State {
     /// Returns the job that creates indexes and objects on the new side in the current attempt of
     /// job `id`, if its replication job does that.
     pub(super) fn schema_job(&self, id: JobId) -> Option<JobId> {
-        let cutover = self.jobs[&id].cutover.as_deref()?;
+        let cutover = self.jobs[&id].attempt()?;
         let stream = self.jobs.get(&cutover.stream)?;
         let migrates_schema = cutover.stream == id || stream.spec.reverses_ddl();
         (migrates_schema && stream.phase() == Phase::Following).then_some(cutover.stream)
@@ -31,7 +31,7 @@ impl State {
     /// Adds a cutover task to the attempt's replication job, whose source is the old side.
     pub(super) fn add_stream_task(&mut self, id: JobId, act: CutoverOperation) {
         let job = &self.jobs[&id];
-        let Some(cutover) = job.cutover.as_deref() else {
+        let Some(cutover) = job.attempt() else {
             return;
         };
         let (stream, mut task) = (cutover.stream, job.cutover_task(cutover, act));
@@ -132,7 +132,7 @@ impl State {
         });
         let left = schema_changes::check_unapplied_changes(&changed);
         let left = schema_changes::with_side_names(left, &stream.spec);
-        let attempt = self.existing_job(id).cutover.iter_mut();
+        let attempt = self.existing_job(id).kind.attempt_mut().into_iter();
         for check in attempt.flat_map(|attempt| &mut attempt.found) {
             if check.name == left.name {
                 check.clone_from(&left);
@@ -174,9 +174,9 @@ impl State {
             next += u32::from(known.is_none());
             suspensions.push((no, mirror.tables.state(mirrored_no).suspension()));
             let mut table = if is_mirrored {
-                as_planned_forward(table, job.authority, known)
+                as_planned_forward(table, job.active_side(), known)
             } else if is_altered || known.is_none() {
-                translated_schema::as_planned_forward(table, job.authority, known)
+                translated_schema::as_planned_forward(table, job.active_side(), known)
             } else {
                 continue;
             };
@@ -193,8 +193,8 @@ impl State {
         job.revision += 1;
         let dropped = job.tables.skipped().collect();
         if let Some(cutover) = job
-            .cutover
-            .as_deref_mut()
+            .kind
+            .attempt_mut()
             .filter(|cutover| !cutover.step.is_over())
         {
             cutover.dropped = dropped;
@@ -205,7 +205,7 @@ impl State {
     /// dropped table since the attempt began.
     pub(super) fn has_same_tables(&self, id: JobId) -> Option<bool> {
         let job = self.jobs.get(&id)?;
-        let cutover = job.cutover.as_deref()?;
+        let cutover = job.attempt()?;
         let stream = self.jobs.get(&cutover.stream)?;
         let (plan, replicated) = (job.plan.as_ref()?, stream.plan.as_ref()?);
         let known = cutover

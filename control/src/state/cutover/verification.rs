@@ -82,9 +82,9 @@ impl State {
             .saturating_sub(group.index)
             .div_ceil(group.members.len());
         let share = job.spec.cutover.max_proof_age_ms.and(Some(share));
-        self.existing_job(stream).cutover_evidence.table_share = share;
+        self.existing_job(stream).table_share = share;
         if self.proof(id).grade == CheckOutcome::Failed {
-            self.existing_job(stream).cutover_evidence.table_share = None;
+            self.existing_job(stream).table_share = None;
         }
     }
 
@@ -163,7 +163,7 @@ impl Job {
             .and_then(|job| job.plan.as_ref())
             .map(|plan| plan.source_names(plan.final_sync_tables()))
             .unwrap_or_default();
-        for (at, verdict) in self.verdicts.iter().enumerate() {
+        for (at, verdict) in self.verdicts().enumerate() {
             let table = self.plan.as_ref().and_then(|plan| plan.tables.get(at));
             if table.is_none_or(|table| !synced.contains(&table.source.full_name())) {
                 rows.merge(&verdict.counts);
@@ -255,7 +255,7 @@ impl Job {
     }
 
     fn within_share<'a>(&self, sizes: &'a [(u64, u32)]) -> &'a [(u64, u32)] {
-        let share = self.cutover_evidence.table_share.unwrap_or(usize::MAX);
+        let share = self.table_share.unwrap_or(usize::MAX);
         within_time_budget(&sizes[..share.min(sizes.len())])
     }
 

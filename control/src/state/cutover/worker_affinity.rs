@@ -15,7 +15,7 @@ impl State {
     pub(crate) fn connected_worker(&self, id: JobId) -> Option<WorkerId> {
         let member = self.job(self.cutover_owner(id)?)?;
         let is_stopped = member.cutover_step().is_some_and(CutoverStep::stops_writes);
-        let worker = member.cutover_evidence.checked_worker;
+        let worker = member.kind.cutover()?.checked_worker;
         worker.filter(|_| is_stopped && member.is_group_member())
     }
 }
@@ -34,7 +34,8 @@ impl Job {
                     | CutoverOperation::Open { .. }
             );
         let may_move = task.attempts % ATTEMPTS_PER_CYCLE == ATTEMPTS_PER_CYCLE - 1;
-        self.cutover_evidence
+        self.kind
+            .cutover()?
             .checked_worker
             .filter(|_| is_bound && !may_move)
     }
@@ -43,8 +44,9 @@ impl Job {
     pub(crate) fn record_cutover_worker(&mut self, no: TaskNo, worker: WorkerId) {
         if let TaskKind::Cutover(step) = &self.units[no].kind
             && (step.act == CutoverOperation::Look || step.needs_checked_hooks())
+            && let Some(cutover) = self.kind.cutover_mut()
         {
-            self.cutover_evidence.checked_worker = Some(worker);
+            cutover.checked_worker = Some(worker);
         }
     }
 }

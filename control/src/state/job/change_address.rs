@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::state::{Job, Phase, Rejected, State};
+use crate::state::{Job, Rejected, Stage, State};
 use common::base::error_code::{Code, Failure};
 use common::base::id::JobId;
 use common::engine::server_url::includes_hosts;
@@ -90,11 +90,10 @@ impl Job {
         } else {
             servers.target
         };
-        let phase = self.effective_phase();
-        if !is_source && phase <= Phase::Creating {
+        if !is_source && !self.has_passed(Stage::Creating) {
             return Some("the target has no ledger of this job yet");
         }
-        let has_checkpoint = !is_source && self.is_followed() && phase >= Phase::Following;
+        let has_checkpoint = !is_source && self.is_followed() && self.has_passed(Stage::Indexing);
         let pinned = pinned.and_then(|server| pin_for_new_host(endpoint, &server));
         (pinned.is_none() && !has_checkpoint).then_some(
             "the job has not recorded an identity by which it could recognize its server there",

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::slice::from_ref;
 use std::sync::Arc;
 
-use crate::state::{Applied, EventKind, Intent, Job, Phase, Rejected, State};
+use crate::state::{Applied, EventKind, Intent, Job, Phase, Rejected, Stage, State};
 use common::base::error_code::{Code, Failure};
 use common::base::glob_pattern::Pattern;
 use common::base::id::JobId;
@@ -92,7 +92,7 @@ impl State {
 
 impl Job {
     fn check_not_ended(&self) -> Result<(), Rejected> {
-        if matches!(self.phase(), Phase::Completed | Phase::Cancelled) {
+        if self.is_finished() {
             return Err(Rejected::WrongState(format!("the job is {}", self.phase())));
         }
         if self.intent == Intent::Cancel || self.ending().is_some() {
@@ -192,18 +192,15 @@ impl Job {
     /// `--drift apply`, which finds the new ones; reloading that pattern would copy all of them.
     fn allows_new_includes(&self, spec: &JobSpec) -> bool {
         let (old, added) = (&self.spec, self.added_patterns(spec));
-        let is_own = old.reload.is_none() && old.reverse.is_none();
+        let is_own = self.kind.is_users_copy();
         let is_live = self.is_followed() && old.follow == FollowMode::Live;
         if !is_own || !is_live || old.include.is_empty() || self.is_cutting_over() {
             return false;
         }
         let adds_nothing = added.is_empty() && !spec.include.is_empty();
-        let is_in_time = match self.effective_phase() {
-            Phase::Following => true,
-            // A pattern that matches no table can still be removed.
-            Phase::Verifying => adds_nothing,
-            _ => false,
-        };
+        // A pattern that matches no table can still be removed.
+        let is_in_time =
+            self.stage == Stage::Following || (self.stage == Stage::Verifying && adds_nothing);
         let matching = |include: &[String]| self.planned_tables_matching(include);
         is_in_time
             && matching(&spec.include) == matching(&old.include)
@@ -253,9 +250,7 @@ impl Job {
             // The job can switch between point-in-time and live until the copy is complete.
             ("follow.mode", Some(plan)) => {
                 let off = FollowMode::Off;
-                plan.follow != off
-                    && spec.follow != off
-                    && self.effective_phase() < Phase::Following
+                plan.follow != off && spec.follow != off && self.stage < Stage::Following
             }
             // A table can be excluded only after foreign keys that may reference it exist. An
             // exclusion cannot be undone.
@@ -264,8 +259,7 @@ impl Job {
                 let grows = self.spec.exclude.iter().all(|pattern| {
                     patterns.contains(pattern) || !Pattern::stored(pattern).is_valid()
                 });
-                let is_copied =
-                    [Phase::Following, Phase::Verifying].contains(&self.effective_phase());
+                let is_copied = self.is_within(Stage::Following..=Stage::Verifying);
                 let is_own = self.spec.reload.is_none()
                     && self.spec.reverse.is_none()
                     && !self.spec.target.is_archive();
@@ -319,7 +313,7 @@ impl Job {
             if self.phase() != Phase::Failed {
                 self.drop_tasks();
                 self.catalog = None;
-                self.stage = crate::state::Stage::Checking;
+                self.stage = Stage::Checking;
                 self.begin_stage();
             }
             return;

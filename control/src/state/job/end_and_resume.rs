@@ -75,7 +75,7 @@ impl State {
             self.cancel_reverse_jobs(id);
         }
         let job = self.existing_job(id);
-        if matches!(job.phase(), Phase::Completed | Phase::Cancelled)
+        if job.is_finished()
             || (ending == Ending::Cancelled && job.ending() == Some(Ending::Cancelled))
         {
             return;

@@ -47,7 +47,7 @@ impl RetiredJob {
                 .zip(&job.totals)
                 .all(|(no, table)| table.verified || is_dropped(no)),
             source_proof: job.source_proof,
-            authority: job.is_followed().then_some(job.authority),
+            authority: job.is_followed().then_some(job.active_side()),
             uid: job.uid,
             spec: job.spec.options(),
         }
@@ -166,7 +166,7 @@ impl State {
             job.spec.purpose.is_migration() && newest == Some(id)
         };
         let mut ended: Vec<(JobId, &Job)> = self.jobs().collect();
-        ended.retain(|(_, job)| matches!(job.phase(), Phase::Completed | Phase::Cancelled));
+        ended.retain(|(_, job)| job.is_finished());
         let excess = ended.len().saturating_sub(ENDED_JOBS_MAX);
         ended.sort_by_key(|(_, job)| job.ended_at());
         ended.truncate(ended.len().saturating_sub(RECENT_JOBS_KEPT));
@@ -186,7 +186,7 @@ impl State {
             }
             let job = self.jobs.remove(&id).expect("the job was just listed");
             let spec = &job.spec;
-            if !spec.purpose.is_migration() || spec.reload.is_some() || spec.reverse.is_some() {
+            if !job.kind.is_users_copy() {
                 continue;
             }
             // Runs of one name are evicted in order, so the last run decides.

@@ -49,7 +49,8 @@ impl Job {
         let task = match kind {
             TaskKind::Catalogue { .. } => "schema check".to_owned(),
             TaskKind::Cutover(step)
-                if step.act == CutoverOperation::CheckDefinitions && self.authority.is_source() =>
+                if step.act == CutoverOperation::CheckDefinitions
+                    && self.active_side().is_source() =>
             {
                 "schema check".to_owned()
             }
@@ -130,7 +131,7 @@ impl Job {
     pub(crate) fn with_omissions_check(&self, mut result: TaskResult) -> TaskResult {
         if let TaskResult::Checked(found) = &mut result
             && self.lists_omissions()
-            && self.authority.is_source()
+            && self.active_side().is_source()
         {
             found.extend(self.settled_inventory().check(&self.accepting_spec()));
         }

@@ -8,8 +8,7 @@ use std::sync::Arc;
 use super::run::{Outcome, Run};
 use crate::state::copy::two_phase_commit::check_job_running;
 use crate::state::{
-    Applied, CopyConsistency, Ending, EventKind, Intent, Job, Phase, Rejected, Stage, State,
-    TableTotals, TaskStage,
+    Applied, Ending, EventKind, Intent, Job, Phase, Rejected, Stage, State, TableTotals, TaskStage,
 };
 use common::base::error_code::Failure;
 use common::base::id::{JobId, JobUid, TaskNo, WorkerId};
@@ -19,6 +18,16 @@ use common::protocol::snapshot_task::SnapshotResult;
 use common::protocol::task::{TaskKind, TaskResult};
 use common::spec::job::JobSpec;
 
+/// What a job does once the tasks of its current step are done.
+pub(crate) enum NextStep {
+    /// The job has added tasks to its stage, or made other progress in it.
+    Continue,
+    Enter(Stage),
+    /// Only a command takes the job further.
+    Wait,
+    Complete,
+}
+
 impl State {
     pub(crate) fn submit_job(&mut self, uid: JobUid, spec: JobSpec) -> Result<Applied, Rejected> {
         // A retry of a request whose response was lost returns the same job.
@@ -26,7 +35,7 @@ impl State {
             return Ok(Applied::Job(id));
         }
         if let Some((_, job)) = self.job_named(&spec.name)
-            && !matches!(job.phase(), Phase::Completed | Phase::Cancelled)
+            && !job.is_finished()
         {
             return Err(Rejected::JobExists(spec.name));
         }
@@ -211,19 +220,13 @@ impl State {
         let tables = plan.tables.len();
         job.plan = Some(Arc::new(plan));
         job.totals = repeat_n(TableTotals::default(), tables).collect();
-        if !job.spec.purpose.is_migration() {
-            self.begin_range_job(id);
-            return Ok(Applied::Done);
-        }
-        let layout = job.partition_layout();
-        job.units.reset_partitions(layout.len());
-        for (table, _, _) in &layout {
-            job.totals[table.0 as usize].partitions += 1;
-        }
         job.catalog = None;
-        job.reindex();
-        job.form_groups();
-        self.enter_stage(id, Stage::Creating);
+        let stage = match job.kind.findings() {
+            Some(_) => job.plan_ranges(),
+            None => job.plan_partitions(),
+        };
+        self.enter_stage(id, stage);
+        self.advance(id);
         Ok(Applied::Done)
     }
 
@@ -277,46 +280,12 @@ impl State {
             {
                 return;
             }
-            let job = self.existing_job(id);
-            match stage {
-                Stage::Checking => return self.enter_stage(id, Stage::Planning),
-                Stage::Creating if !job.spec.purpose.is_migration() => {
-                    self.enter_stage(id, Stage::Repairing);
-                }
-                Stage::Creating => self.enter_stage(id, Stage::Copying),
-                Stage::Copying if job.source_proof == CopyConsistency::Open => {
-                    if job.add_consistency_proof() {
-                        return;
-                    }
-                }
-                Stage::Copying => self.enter_stage(id, Stage::Indexing),
-                Stage::Indexing if job.batched(Job::add_foreign_keys) || job.add_statistics() => {}
-                // Triggers are created last, because they would fire on replicated changes.
-                Stage::Indexing if job.needs_following_phase() => {
-                    self.enter_stage(id, Stage::Following)
-                }
-                Stage::Indexing if job.add_objects() => {}
-                Stage::Following if job.batched(Job::add_following) => {}
-                // Resuming this stage tries again what the target has rejected.
-                Stage::Indexing => match job.require_accepted_omissions() {
-                    Err(failure) => return self.fail(id, failure),
-                    Ok(()) => self.enter_stage(id, Stage::Verifying),
-                },
-                Stage::Following => self.enter_stage(id, Stage::Verifying),
-                Stage::Verifying if job.batched(Job::add_row_verification) => {}
-                Stage::Verifying => match job.check_null_counts() {
-                    Err(failure) => return self.fail(id, failure),
-                    Ok(added) if added || job.add_final_checks() || job.add_drop() => {}
-                    Ok(_) => return self.complete_job(id),
-                },
-                Stage::Repairing if job.repairs_by_sync() && job.add_repair_step() => {}
-                Stage::Repairing => return self.complete_job(id),
-                Stage::CutOver if job.complete => {
-                    job.mark_changed_after_cutover();
-                    self.complete_job(id);
-                    return;
-                }
-                _ => return,
+            match self.existing_job(id).next_step() {
+                Ok(NextStep::Continue) => {}
+                Ok(NextStep::Enter(stage)) => self.enter_stage(id, stage),
+                Ok(NextStep::Wait) => return,
+                Ok(NextStep::Complete) => return self.complete_job(id),
+                Err(failure) => return self.fail(id, failure),
             }
         }
     }
@@ -341,52 +310,24 @@ impl State {
 }
 
 impl Job {
-    /// Adds the task that makes a finished copy consistent or proves that it is. Returns false, and
-    /// records the proof, if that task is done.
-    fn add_consistency_proof(&mut self) -> bool {
-        if self.is_followed() {
-            if self.add_replay() {
-                return true;
-            }
-            self.source_proof = CopyConsistency::Replayed;
-        } else if self.has_write_detection_task() {
-            // Every table was read again and was equal.
-            self.source_proof = CopyConsistency::Reread;
-        } else {
-            let counters = self.mark.clone();
-            self.units.add_task(TaskKind::Settle { mark: counters });
-            return true;
-        }
-        false
-    }
-
     /// Adds the initial tasks of the job's stage, on first entry or on resume.
     pub(crate) fn begin_stage(&mut self) {
-        let is_reading = (Stage::Copying..=Stage::Verifying).contains(&self.stage);
-        if is_reading && self.add_source_pinning() {
-            return;
-        }
         match self.stage {
             Stage::Checking => self.units.add_task(TaskKind::Inspect { slots: 0 }),
-            Stage::Creating => {
-                self.units.add_task(TaskKind::Create);
-                self.add_cdc_setup();
-            }
-            Stage::Copying => {
-                // A result from before the job stopped may be stale.
-                self.source_proof = CopyConsistency::Open;
-                self.restart_snapshot();
-                self.restart_early_work();
-            }
-            // Repairs could violate a unique index that is being built.
-            Stage::Indexing if self.is_resyncing() => {}
-            Stage::Indexing => self.add_indexes(),
-            Stage::Verifying if self.spec.purpose.is_migration() => self.add_final_verification(),
-            Stage::Repairing if self.repairs_by_sync() => {}
-            Stage::Verifying | Stage::Repairing => self.add_range_tasks(),
-            // These stages have no initial tasks: the leader plans, and `advance` adds the CDC
-            // tasks.
-            Stage::Planning | Stage::Following | Stage::CutOver => {}
+            // The leader plans.
+            Stage::Planning => {}
+            _ if self.kind.findings().is_some() => self.begin_comparison_stage(),
+            _ => self.begin_pipeline_stage(),
+        }
+    }
+
+    /// Decides what follows the tasks that have finished.
+    fn next_step(&mut self) -> Result<NextStep, Failure> {
+        match self.stage {
+            Stage::Checking => Ok(NextStep::Enter(Stage::Planning)),
+            Stage::Planning => Ok(NextStep::Wait),
+            _ if self.kind.findings().is_some() => Ok(self.next_comparison_step()),
+            _ => self.next_pipeline_step(),
         }
     }
 }

@@ -6,9 +6,11 @@ mod early_work;
 mod end_and_resume;
 pub(super) mod ended_job_retention;
 mod inventory;
-mod lifecycle;
+pub(super) mod kind;
+pub(super) mod lifecycle;
 pub(super) mod outage;
 pub(super) mod phase;
+mod pipeline_stages;
 mod ported_objects;
 mod reservation;
 mod rewrite_plan;
@@ -21,6 +23,7 @@ mod throttle_reasons;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -32,12 +35,11 @@ use self::run::Run;
 use super::cdc::recovery_state::{Resync, SourceFailover, SyncQueue};
 use super::copy::snapshot_state::SnapshotState;
 use super::table::alterations::Alterations;
-use super::{CutoverAttempt, Ending, Intent, Phase, Reloads, Stage, Tables, Units};
-use crate::record::{SharedMap, SharedVec, record_fields};
+use super::{Ending, Intent, Kind, Phase, Reloads, Stage, Tables, Units};
+use crate::record::{SharedVec, record_fields};
 use common::base::error_code::{Code, Failure};
 use common::base::id::{JobId, JobUid, Millis, TableNo, WorkerId};
 use common::cdc::{Checkpoint, StartPosition};
-use common::cutover::Side;
 use common::plan::Plan;
 use common::row::digest::Digest;
 use common::schema::inventory::Item;
@@ -45,7 +47,7 @@ use common::schema::server_identity::JobServers;
 use common::schema::{Catalog, WriteCounters};
 use common::spec::job::{JobSpec, NotifyEvent};
 use common::throttle::{ThrottleRecord, ThrottleSettings};
-use common::verify::{DifferingRange, SchemaDifference, TableVerdict};
+use common::verify::SchemaDifference;
 
 /// The evidence that the copy is consistent despite possible writes to the source.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -92,11 +94,12 @@ pub struct TableTotals {
     pub rows_compared: u64,
 }
 
-/// The replicated state of one migration, verification or repair job.
+/// The replicated state of one job.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Job {
     pub uid: JobUid,
     pub spec: JobSpec,
+    pub kind: Kind,
     /// For a restored job, the numbers that its reloads and reverse replication may have had in the
     /// lost cluster. None of those jobs continues. The list is cleared once their remains are removed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -153,18 +156,6 @@ pub struct Job {
     /// Whether the user has requested completion of a live job.
     #[serde(default)]
     pub complete: bool,
-    /// The active side, to which applications write.
-    #[serde(default, skip_serializing_if = "Side::is_source")]
-    pub authority: Side,
-    /// The most recent cutover attempt.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub cutover: Option<Box<CutoverAttempt>>,
-    /// After a cutover, the job that replicates to the inactive side.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub stream: Option<JobId>,
-    /// Messages about the cleanup that was abandoned on an unreachable server at completion.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub left: Vec<String>,
     /// Whether replication is on hold until a cutover starts or resumes it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_on_hold: bool,
@@ -172,9 +163,6 @@ pub struct Job {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) checkpoints_when_idle: bool,
     pub totals: SharedVec<TableTotals>,
-    /// The result for each table of a verification or repair job.
-    #[serde(default, skip_serializing_if = "SharedVec::is_empty")]
-    pub verdicts: SharedVec<TableVerdict>,
     /// The tables that workers have split for comparison, by the number of their first range.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) comparison_splits: BTreeMap<u32, (TableNo, common::schema::KeySample)>,
@@ -186,9 +174,6 @@ pub struct Job {
     /// The worker that replayed changes last, and whether the comparisons must run there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) replay_worker: Option<(WorkerId, bool)>,
-    /// The key ranges with differences, by range number.
-    #[serde(default, skip_serializing_if = "SharedMap::is_empty")]
-    pub differing: SharedMap<u32, DifferingRange>,
     /// Schema changes made on the source since planning that the target lacks.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub changed: Vec<SchemaDifference>,
@@ -220,12 +205,11 @@ pub struct Job {
     /// Set from the restore of a cluster snapshot until the job is known to match its databases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) restored: Option<RestoreStage>,
-    #[serde(default, skip_serializing_if = "CutoverEvidence::is_empty")]
-    pub(crate) cutover_evidence: CutoverEvidence,
+    /// For the stream of a recently verified member of a group, its share of the tables that the
+    /// write stop verifies again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) table_share: Option<usize>,
     pub units: Units,
-    /// Number of row differences in `differing`.
-    #[serde(skip)]
-    pub(crate) stored_differences: usize,
 }
 
 /// The digests of each table's NULL counts, as the source counted them and as they were read back.
@@ -256,27 +240,6 @@ pub(crate) struct Membership {
     pub is_admitted: bool,
 }
 
-/// What this cluster has observed about a job's cutover. It does not survive a restore.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct CutoverEvidence {
-    /// The active side according to the databases, if a restored job is outdated and they show one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) observed_side: Option<Side>,
-    /// The worker that checks the hooks of the latest cutover attempt, and runs its steps.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) checked_worker: Option<WorkerId>,
-    /// For the stream of a recently verified member of a group, its share of the tables that the
-    /// write stop verifies again.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) table_share: Option<usize>,
-}
-
-impl CutoverEvidence {
-    fn is_empty(&self) -> bool {
-        *self == CutoverEvidence::default()
-    }
-}
-
 /// The progress of a restored job's reconciliation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -291,6 +254,7 @@ impl Job {
     pub(crate) fn new(uid: JobUid, spec: JobSpec, at: Millis) -> Job {
         Job {
             uid,
+            kind: Kind::from_spec(&spec),
             spec,
             abandoned_children: Vec::new(),
             membership: None,
@@ -318,19 +282,13 @@ impl Job {
             rewrite: RewritePlan::default(),
             complete: false,
             alterations: Box::default(),
-            authority: Side::Source,
-            cutover: None,
-            stream: None,
-            left: Vec::new(),
             is_on_hold: false,
             checkpoints_when_idle: false,
             totals: SharedVec::default(),
-            verdicts: SharedVec::default(),
             comparison_splits: BTreeMap::new(),
             nulls: NullDigests::default(),
             unconfirmed: BTreeSet::new(),
             replay_worker: None,
-            differing: SharedMap::default(),
             changed: Vec::new(),
             noted: BTreeMap::new(),
             servers: None,
@@ -341,9 +299,8 @@ impl Job {
             notified: BTreeMap::new(),
             outage: None,
             restored: None,
-            cutover_evidence: CutoverEvidence::default(),
+            table_share: None,
             units: Units::default(),
-            stored_differences: 0,
         }
     }
 
@@ -351,12 +308,19 @@ impl Job {
         self.run.phase(self.stage)
     }
 
-    /// Returns the current phase, or for a failed job the phase in which it would resume.
-    pub(crate) fn effective_phase(&self) -> Phase {
-        match self.phase() {
-            Phase::Failed => self.stage.into(),
-            phase => phase,
-        }
+    /// Returns whether the job is completed or cancelled, so that it can never run again.
+    pub fn is_finished(&self) -> bool {
+        matches!(self.phase(), Phase::Completed | Phase::Cancelled)
+    }
+
+    /// Returns whether the job has left `stage` behind, or will never run again.
+    pub(crate) fn has_passed(&self, stage: Stage) -> bool {
+        self.stage > stage || self.is_finished()
+    }
+
+    /// Returns whether the job works in one of `stages`, or would resume there.
+    pub(crate) fn is_within(&self, stages: RangeInclusive<Stage>) -> bool {
+        stages.contains(&self.stage) && !self.is_finished()
     }
 
     /// Returns the outcome for which the job is cleaning up.
@@ -410,14 +374,6 @@ impl Job {
     pub(crate) fn reindex(&mut self) {
         let ranks = self.rank_tables().into();
         self.units.reindex(self.partition_layout(), ranks);
-        self.stored_differences = self.count_stored_differences();
-    }
-
-    pub(super) fn count_stored_differences(&self) -> usize {
-        self.differing
-            .values()
-            .map(|range| range.listed.len())
-            .sum()
     }
 }
 

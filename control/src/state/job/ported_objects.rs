@@ -91,8 +91,8 @@ impl Job {
             .filter(|object| object.state.needs_attention());
         let titles = Vec::from_iter(unreliable.map(|object| object.source.title()));
         let Some(attempt) = self
-            .cutover
-            .as_mut()
+            .kind
+            .attempt_mut()
             .filter(|attempt| !attempt.step.is_over())
         else {
             return;

@@ -66,9 +66,7 @@ impl Job {
     }
 
     fn needs_reservation(&self) -> bool {
-        self.spec.follow == FollowMode::Live
-            && self.spec.purpose.is_migration()
-            && self.parent().is_none()
+        self.spec.follow == FollowMode::Live && self.kind.is_users_copy()
     }
 
     fn is_admitted(&self) -> bool {

@@ -194,7 +194,7 @@ impl Job {
         if !is_dry_run {
             return self.rewrite.notes.iter().cloned().collect();
         }
-        let totals = self.verdicts.iter().map(|verdict| {
+        let totals = self.verdicts().map(|verdict| {
             let mut counts = verdict.counts;
             if is_repair {
                 (counts.extra, counts.missing) = (verdict.deleted, verdict.inserted);

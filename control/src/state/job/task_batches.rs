@@ -70,7 +70,9 @@ impl Job {
             | TaskKind::Compare { spec: Some(_), .. } => None,
             TaskKind::Examine { range, .. } => self
                 .table_of_range(*range)
-                .filter(|table| self.verdicts[table.0 as usize].ranges == 1),
+                .zip(self.kind.findings())
+                .filter(|(table, found)| found.verdicts[table.0 as usize].ranges == 1)
+                .map(|(table, _)| table),
             kind => kind.table(),
         };
         table.is_some_and(|table| self.is_small_table(table))

@@ -70,7 +70,9 @@ impl Job {
             }
             (TaskKind::Catalogue { .. }, TaskResult::Done) if self.only_reads() => {}
             (TaskKind::Catalogue { .. }, TaskResult::Violations(tables)) if self.only_reads() => {
-                self.record_constraint_scan(tables)
+                if let Some(findings) = self.kind.findings_mut() {
+                    findings.record_violations(tables);
+                }
             }
             (TaskKind::Drop { table }, TaskResult::Done) => {
                 self.tables.record(*table, TableEvent::DroppedOnTarget)

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::state::{Job, Phase};
+use crate::state::Job;
 use common::base::id::TableNo;
 use common::plan::TablePlan;
 use common::protocol::task::TaskKind;
@@ -14,8 +14,11 @@ impl Job {
     /// Returns the tables to drop from the target on completion. Returns none if the target is the
     /// active side.
     pub fn to_drop(&self) -> BTreeSet<TableNo> {
-        let is_over = matches!(self.phase(), Phase::Completed | Phase::Cancelled);
-        if self.spec.dropped == DroppedTablePolicy::Keep || !self.authority.is_source() || is_over {
+        let is_over = self.is_finished();
+        if self.spec.dropped == DroppedTablePolicy::Keep
+            || !self.active_side().is_source()
+            || is_over
+        {
             return BTreeSet::new();
         }
         let excluded = self.excluded();

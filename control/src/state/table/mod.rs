@@ -20,7 +20,7 @@ mod unfit_values;
 mod unverified_tables;
 
 use self::state::{GoneReason, TableState};
-use crate::state::{Job, Phase, State};
+use crate::state::{Job, Stage, State};
 use common::base::id::{JobId, TableNo};
 use common::cdc::StaleCause;
 
@@ -194,16 +194,15 @@ impl Job {
             TableState::Gone { .. } => return TablePhase::Dropped,
             _ => return TablePhase::Suspended,
         }
-        let phase = self.effective_phase();
-        if phase < Phase::Copying || totals.committed < totals.partitions {
+        if !self.has_passed(Stage::Creating) || totals.committed < totals.partitions {
             TablePhase::Copying
         } else if let Some(cause) = self.sync_cause(table) {
             TablePhase::Syncing(cause)
-        } else if !self.is_followed() || phase.is_ended() || phase == Phase::CutOver {
+        } else if !self.is_followed() || self.has_passed(Stage::Verifying) {
             TablePhase::Copied
         } else if plan.is_deferred(table) {
             TablePhase::Deferred
-        } else if phase < Phase::Following {
+        } else if self.stage < Stage::Following {
             TablePhase::CatchingUp
         } else if self.tables.history(table).unverified_after.is_some() {
             TablePhase::Unverified

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use crate::state::cdc::recovery_state::{Resync, ResyncStep};
-use crate::state::{Applied, EventKind, Intent, Job, Phase, Rejected, State};
+use crate::state::{Applied, EventKind, Intent, Job, Phase, Rejected, Stage, State};
 use common::base::error_code::{Code, Failure};
 use common::base::id::JobId;
 use common::cdc::lineage::SourceOrigin;
@@ -176,7 +176,7 @@ impl Job {
             "the job does not use CDC"
         } else if self.spec.reload.is_some() {
             "this is an internal reload job"
-        } else if self.phase() == Phase::CutOver || !self.authority.is_source() {
+        } else if self.phase() == Phase::CutOver || !self.active_side().is_source() {
             "the job was cut over and has no reverse replication"
         } else {
             return None;
@@ -184,14 +184,13 @@ impl Job {
     }
 
     fn check_resync_allowed(&self) -> Result<(), Rejected> {
-        let phase = self.effective_phase();
-        let has_rows = match phase {
-            Phase::Creating => self.spec.has_rows() && self.phase() == Phase::Failed,
-            phase => (Phase::Copying..=Phase::Verifying).contains(&phase),
+        let has_rows = match self.stage {
+            Stage::Creating => self.spec.has_rows() && self.phase() == Phase::Failed,
+            _ => self.is_within(Stage::Copying..=Stage::Verifying),
         };
         let what = match self.resync_obstacle() {
             Some(obstacle) if self.plan.is_some() => obstacle.to_owned(),
-            _ if !has_rows => format!("the job is {phase}, so there is nothing to resync"),
+            _ if !has_rows => format!("the job is {}, so there is nothing to resync", self.phase()),
             _ if self.ending().is_some() || self.run.unfinished().is_some() => {
                 return Err(Rejected::WrongState("the job is ending".to_owned()));
             }

@@ -203,8 +203,8 @@ impl Job {
         sync.snapshots
             .extend(snapshot.map(|snapshot| (part.table, snapshot)));
         sync.rows += rows;
-        if matches!(self.spec.purpose, JobPurpose::Repair(_)) {
-            self.count_repaired_rows(part.table, rows);
+        if let Some(findings) = self.kind.findings_mut() {
+            findings.record_repaired_rows(part.table, rows);
         }
         if self.sync_queue.outcome.iter().any(|it| !it.is_finished) {
             *self.sync_queue.repaired.entry(part.table).or_default() += rows;

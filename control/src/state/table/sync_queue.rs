@@ -208,8 +208,8 @@ impl Job {
     /// Returns the tables of a request, or the reason why the job cannot serve it.
     fn check_sync_request(&self, request: &SyncRequest) -> Result<BTreeSet<TableNo>, Failure> {
         let refuse = |what: String| Err(Failure::new(Code::WrongState, what));
-        let is_replicating = (Phase::Copying..=Phase::Verifying).contains(&self.effective_phase());
-        if !is_replicating || !self.authority.is_source() {
+        let is_replicating = self.is_within(Stage::Copying..=Stage::Verifying);
+        if !is_replicating || !self.active_side().is_source() {
             return refuse(format!(
                 "the job is {} and replicates no changes",
                 self.phase()
@@ -255,9 +255,7 @@ impl Job {
     ) -> Result<(), Failure> {
         let has_failed = self.phase() == Phase::Failed;
         let step = self.running_sync().map(|sync| sync.step);
-        if has_failed
-            && (self.effective_phase() < Phase::Following || step == Some(ResyncStep::Replaying))
-        {
+        if has_failed && (self.stage < Stage::Following || step == Some(ResyncStep::Replaying)) {
             // The failed replay runs first, and would stop at the same change.
             let partial = request
                 .ranges

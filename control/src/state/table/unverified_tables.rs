@@ -76,7 +76,7 @@ impl Job {
             && options.following.as_ref() == Some(&stream.uid)
             && options.sample_permille.is_none()
             && options.columns.is_empty()
-            && own.tables.iter().zip(&self.verdicts).any(|(it, verdict)| {
+            && own.tables.iter().zip(self.verdicts()).any(|(it, verdict)| {
                 (&it.source.name, &it.source.schema) == (&source.name, &source.schema)
                     && verdict.counts.differing() + verdict.counts.in_flight == 0
             })

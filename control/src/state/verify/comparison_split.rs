@@ -44,7 +44,9 @@ impl Job {
                 };
                 let ranges = self.record_split(whole.table, split);
                 let ranges = self.sampled_ranges(ranges);
-                self.verdicts[whole.table.0 as usize].ranges = ranges.len() as u32;
+                if let Some(findings) = self.kind.findings_mut() {
+                    findings.verdicts[whole.table.0 as usize].ranges = ranges.len() as u32;
+                }
                 for range in ranges {
                     self.units.add_task(TaskKind::Examine {
                         range,

@@ -29,11 +29,7 @@ impl Job {
     /// Adds the row verification tasks after the schema check. Returns false if they were already
     /// added or there are no tables.
     pub(crate) fn add_row_verification(&mut self) -> bool {
-        let last = self
-            .units
-            .live_tasks()
-            .last()
-            .filter(|_| self.spec.purpose.is_migration());
+        let last = self.units.live_tasks().last();
         if !last.is_some_and(|task| matches!(task.kind, TaskKind::Catalogue { .. })) {
             return self.repeat_on_replay_worker();
         }
@@ -94,6 +90,14 @@ impl Job {
                 self.add_table_comparison(table);
             }
         }
+    }
+
+    /// Records that one part of a table was read again and matched the copy.
+    pub(crate) fn record_read_back(&mut self, table: TableNo, at_source: bool) {
+        let totals = &mut self.totals[table.0 as usize];
+        totals.unread = totals.unread.saturating_sub(1);
+        totals.verified |= !at_source && totals.unread == 0;
+        self.add_generated_comparison(table);
     }
 
     /// Continues the final verification of a table that has been read back, because the digest of

@@ -19,9 +19,9 @@ impl Job {
         }
     }
 
-    /// Adds a count task for each table that was compared in ranges. Returns false if there is none
-    /// or they were already added.
-    pub(crate) fn add_row_counts(&mut self) -> bool {
+    /// Adds a count task for each table that `select` finds compared in ranges. Returns false if there
+    /// is none or they were already added.
+    pub(crate) fn add_row_counts(&mut self, select: fn(&Job) -> Vec<CountRows>) -> bool {
         let added = self
             .units
             .live_tasks()
@@ -29,24 +29,20 @@ impl Job {
         if added {
             return false;
         }
-        let mut counts = match &self.spec.purpose {
-            JobPurpose::Migrate => self.counts_after_cdc(),
-            JobPurpose::Verify(options) => {
-                self.counts_after_verify(options.sample_permille.is_some())
-            }
-            JobPurpose::Repair(_) | JobPurpose::Assess => Vec::new(),
-        };
+        let mut counts = select(self);
         // Every row has a hash, and each slice has counted its rows in a scan of the whole table.
         let sliced: BTreeSet<TableNo> = self.sliced_tables().collect();
         counts.retain(|count| !sliced.contains(&count.table));
         let any = !counts.is_empty();
-        for count in counts {
-            self.units.add_task(TaskKind::CountRows(Box::new(count)));
-        }
+        self.batched(|job| {
+            for count in counts {
+                job.units.add_task(TaskKind::CountRows(Box::new(count)));
+            }
+        });
         any
     }
 
-    fn counts_after_cdc(&self) -> Vec<CountRows> {
+    pub(crate) fn counts_after_cdc(&self) -> Vec<CountRows> {
         let in_parts = self.units.live_tasks().filter_map(|task| match task.kind {
             TaskKind::Compare {
                 table,
@@ -70,11 +66,14 @@ impl Job {
             .collect()
     }
 
-    fn counts_after_verify(&self, is_sample: bool) -> Vec<CountRows> {
-        let verdicts = (0u32..).map(TableNo).zip(&self.verdicts);
+    pub(super) fn counts_after_verify(&self) -> Vec<CountRows> {
+        let JobPurpose::Verify(options) = &self.spec.purpose else {
+            return Vec::new();
+        };
+        let verdicts = (0u32..).map(TableNo).zip(self.verdicts());
         // A sample scans a whole table only if a repair would delete rows from it.
         let due = verdicts.filter(|(_, verdict)| {
-            if is_sample {
+            if options.sample_permille.is_some() {
                 verdict.counts.extra > 0
             } else {
                 verdict.ranges > 1

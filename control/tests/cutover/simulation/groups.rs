@@ -168,11 +168,7 @@ impl CutoverWorld {
             .into_iter()
             .zip(&blocked)
             .any(|(id, blocked)| {
-                let attempt = self
-                    .model
-                    .state
-                    .job(id)
-                    .and_then(|it| it.cutover.as_deref());
+                let attempt = self.model.state.job(id).and_then(|it| it.attempt());
                 *blocked
                     && !attempt
                         .is_some_and(|it| it.found.iter().any(|it| it.name == "writes-enabled"))
@@ -203,7 +199,7 @@ impl CutoverWorld {
     }
 
     fn until_all_at(&mut self, step: CutoverStep) {
-        self.until_all(|job| job.cutover.iter().any(|it| it.step == step));
+        self.until_all(|job| job.attempt().is_some_and(|it| it.step == step));
     }
 
     fn switch_group(&mut self) -> Result<Applied, Rejected> {
@@ -246,9 +242,8 @@ fn idle_checkpoints_are_deferred_until_the_members_drain() {
     let deferred = Vec::from_iter(world.model.state.deferred_checkpoints());
     assert_eq!(deferred, world.members());
     world.until_all(|job| {
-        job.cutover
-            .iter()
-            .any(|it| it.step >= CutoverStep::Draining)
+        job.attempt()
+            .is_some_and(|it| it.step >= CutoverStep::Draining)
     });
     assert!(world.model.state.deferred_checkpoints().is_empty());
 }

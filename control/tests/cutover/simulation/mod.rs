@@ -194,7 +194,7 @@ impl CutoverWorld {
         self.model
             .state
             .job(JOB)
-            .map_or(Side::Source, |job| job.authority)
+            .map_or(Side::Source, |job| job.active_side())
     }
 
     /// Simulates applications that write to any side that accepts writes, including the inactive
@@ -232,7 +232,7 @@ impl CutoverWorld {
     /// all changes were replicated.
     fn bypass_write_block(&mut self) {
         let job = self.model.state.job(self.member);
-        let step = { job.and_then(|job| job.cutover.as_deref()) }.map(|cutover| cutover.step);
+        let step = { job.and_then(|job| job.attempt()) }.map(|cutover| cutover.step);
         let loose = !self.write_block_method(Side::Source).is_triggers()
             && self.active_side() == Side::Source;
         if !self.faults_disabled && loose && step == Some(CutoverStep::Settling) && self.chance(100)
@@ -464,7 +464,7 @@ impl CutoverWorld {
     /// Compares both sides, which must be equal during the verification step of a cutover.
     fn compare_sides(&mut self, asleep: bool) -> CompareResult {
         let mut compared = CompareResult::default();
-        let step = { self.model.state.job(self.member) }.and_then(|job| job.cutover.as_deref());
+        let step = { self.model.state.job(self.member) }.and_then(|job| job.attempt());
         let writes_blocked =
             !asleep && step.is_some_and(|cutover| cutover.step == CutoverStep::Proving);
         if writes_blocked && self.source.rows != self.target.rows {

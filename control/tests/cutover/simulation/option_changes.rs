@@ -80,7 +80,7 @@ impl CutoverWorld {
         result.expect("the cutover is accepted");
         self.amend(|spec| spec.cutover.reverse = true);
         let job = self.model.state.job(JOB);
-        let cutover = job.and_then(|job| job.cutover.as_deref());
+        let cutover = job.and_then(|job| job.attempt());
         let cutover = cutover.expect("a cutover attempt exists");
         (cutover.step, format!("{:?}", cutover.failure))
     }
@@ -96,7 +96,7 @@ impl CutoverWorld {
         for _ in 0..60_000 / super::TICK_MS {
             self.tick();
         }
-        let cutover = { self.model.state.job(JOB) }.and_then(|job| job.cutover.as_deref());
+        let cutover = { self.model.state.job(JOB) }.and_then(|job| job.attempt());
         let cutover = cutover.expect("a cutover attempt exists");
         (cutover.step, format!("{:?}", cutover.failure))
     }

@@ -10,7 +10,7 @@ use crate::support::cluster_model::JOB;
 impl CutoverWorld {
     pub(super) fn cut_over_until(&mut self, until: CutoverStep) {
         for _ in 0..4_000 {
-            let cutover = { self.model.state.job(JOB) }.and_then(|job| job.cutover.as_deref());
+            let cutover = { self.model.state.job(JOB) }.and_then(|job| job.attempt());
             match cutover.map(|cutover| cutover.step) {
                 Some(step) if step >= until => return,
                 None if self.phase() == Phase::Following => {
@@ -50,7 +50,12 @@ impl CutoverWorld {
             let (job, lift) = (JOB, false);
             drop(self.model.apply(Command::Complete { job, lift }));
             if self.phase().is_ended() {
-                let left = self.model.state.job(JOB).map(|job| job.left.join("; "));
+                let left = self
+                    .model
+                    .state
+                    .job(JOB)
+                    .and_then(|job| job.kind.cutover())
+                    .map(|cutover| cutover.leftovers.join("; "));
                 let left = left.unwrap_or_default();
                 let reported = left.contains("the write block on the target could not be changed");
                 return (!reported).then(|| format!("the job reports these leftovers: {left:?}"));
@@ -77,7 +82,7 @@ impl CutoverWorld {
             }
             self.tick();
         }
-        let cutover = { self.model.state.job(JOB) }.and_then(|job| job.cutover.as_deref());
+        let cutover = { self.model.state.job(JOB) }.and_then(|job| job.attempt());
         let step = cutover.map(|cutover| cutover.step);
         let is = (held, self.clients_held, self.active_side(), step);
         if refused < 100 || is != (true, false, Side::Source, Some(CutoverStep::Done)) {
@@ -141,7 +146,9 @@ impl CutoverWorld {
         let result = self.model.apply(Command::Complete { job, lift });
         result.expect("no cutover is in progress");
         let job = self.model.state.job(JOB);
-        job.map(|job| job.left.join("; ")).unwrap_or_default()
+        job.and_then(|job| job.kind.cutover())
+            .map(|cutover| cutover.leftovers.join("; "))
+            .unwrap_or_default()
     }
 
     /// Makes both sides unreachable right after the commit point, while the user requests a cutover
@@ -154,7 +161,7 @@ impl CutoverWorld {
         self.retry_cutover(Side::Target);
         (self.source.unreachable, self.target.unreachable) = (false, false);
         self.finish_cutover();
-        let cutover = { self.model.state.job(JOB) }.and_then(|job| job.cutover.as_deref());
+        let cutover = { self.model.state.job(JOB) }.and_then(|job| job.attempt());
         let round = cutover.map(|cutover| (cutover.round, cutover.to, cutover.step));
         let actual = (round, self.target.accepts_writes());
         let expected = (Some((3, Side::Target, CutoverStep::Done)), true);
@@ -183,7 +190,7 @@ impl CutoverWorld {
             self.model.view.now = self.model.view.now.plus(10_000);
             self.tick();
         }
-        let cutover = { self.model.state.job(JOB) }.and_then(|job| job.cutover.as_deref());
+        let cutover = { self.model.state.job(JOB) }.and_then(|job| job.attempt());
         let message = format!("{:?}", cutover.and_then(|cutover| cutover.failure.as_ref()));
         let reported = message.contains("the write block on the target could not be changed");
         (self.is_cutting_over() || !reported).then_some(message)

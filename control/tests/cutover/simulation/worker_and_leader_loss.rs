@@ -22,7 +22,7 @@ impl CutoverWorld {
             .now
             .plus(LATE_WRITE_CHECK_VALID_MS + TICK_MS);
         self.finish_cutover();
-        let cutover = { self.model.state.job(JOB) }.and_then(|job| job.cutover.as_deref());
+        let cutover = { self.model.state.job(JOB) }.and_then(|job| job.attempt());
         format!("{:?}", cutover.and_then(|cutover| cutover.failure.as_ref()))
     }
 
@@ -54,7 +54,7 @@ impl CutoverWorld {
         }
         self.clients_held = true;
         self.finish_cutover();
-        let cutover = { self.model.state.job(JOB) }.and_then(|job| job.cutover.as_deref());
+        let cutover = { self.model.state.job(JOB) }.and_then(|job| job.attempt());
         (cutover.map(|cutover| cutover.step), self.clients_held)
     }
 
@@ -71,7 +71,7 @@ impl CutoverWorld {
         aborted.expect("the cutover has not reached its commit point");
         let mut is_closed = false;
         for _ in 0..4_000 {
-            let cutover = { self.model.state.job(JOB) }.and_then(|job| job.cutover.as_deref());
+            let cutover = { self.model.state.job(JOB) }.and_then(|job| job.attempt());
             let step = cutover.map(|cutover| cutover.step);
             if !is_closed && step > Some(CutoverStep::Undoing) {
                 let fencing_token = 0;
@@ -108,7 +108,7 @@ impl CutoverWorld {
             break;
         }
         self.finish_cutover();
-        let cutover = { self.model.state.job(JOB) }.and_then(|job| job.cutover.as_deref());
+        let cutover = { self.model.state.job(JOB) }.and_then(|job| job.attempt());
         cutover.map(|cutover| cutover.step)
     }
 }
