@@ -54,7 +54,7 @@ async fn run_session(n: u32, address: &str, partitions: u32) {
     if reports.send(pack(report.clone())).await.is_err() {
         return;
     }
-    let Ok(stream) = client.attend(ReceiverStream::new(queue)).await else {
+    let Ok(stream) = client.exchange_reports(ReceiverStream::new(queue)).await else {
         return;
     };
     let mut stream = stream.into_inner();

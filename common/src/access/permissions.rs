@@ -22,7 +22,10 @@ const PERMISSIONS: &[(&str, Option<Role>)] = &[
     ),
     ("/sterna.cluster.v1.Raft/Identify", Some(Role::Coordinator)),
     ("/sterna.cluster.v1.Raft/TakeLead", Some(Role::Coordinator)),
-    ("/sterna.cluster.v1.Worker/Attend", Some(Role::Worker)),
+    (
+        "/sterna.cluster.v1.Worker/ExchangeReports",
+        Some(Role::Worker),
+    ),
     ("/sterna.cluster.v1.Worker/FetchJob", Some(Role::Worker)),
     (
         "/sterna.cluster.v1.Worker/UploadCatalogPage",

@@ -51,8 +51,12 @@ pub struct VerifyOptions {
     pub following: Option<JobUid>,
     /// Whether to ignore schema differences because Sterna did not create the target's schema, as
     /// in reverse replication.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub rows_alone: bool,
+    #[serde(
+        rename = "rows_alone",
+        default,
+        skip_serializing_if = "std::ops::Not::not"
+    )]
+    pub ignores_schema: bool,
     /// Whether to adopt the target's definitions, as a copy into existing tables does, and to report
     /// only those schema differences that leave values uncompared.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

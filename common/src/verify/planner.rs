@@ -43,7 +43,7 @@ pub fn plan_verification(
     let is_same_flavor =
         engines.0 == engines.1 && !mapping::flavors_differ(&catalog.source, &catalog.target);
     let is_mapped = !is_same_flavor && archive.is_none();
-    let mut plan = if is_mapped && (options.rows_only || options.rows_alone) {
+    let mut plan = if is_mapped && (options.rows_only || options.ignores_schema) {
         migration.accept = applicable_acceptances(spec, &sources);
         plan_onto_existing(catalog, &existing, migration, &options, (seed, slots))?
     } else {
@@ -105,7 +105,7 @@ fn plan_onto_existing(
 ) -> Result<Plan, Failure> {
     // After a cutover, a table that has stopped fitting must not prevent the comparison of the others.
     let fallback = (!options.rows_only).then(|| (catalog.clone(), migration.accepting_all()));
-    if options.rows_alone {
+    if options.ignores_schema {
         migration
             .accept
             .push(LossAcceptance::implied(Loss::TypeCast));
@@ -164,7 +164,7 @@ fn compare_schemas(
     );
     ignore_expected_missing_objects(plan, spec);
     let options = verify_options(spec);
-    if options.rows_alone || options.rows_only {
+    if options.ignores_schema || options.rows_only {
         plan.schema_differences.retain(|difference| {
             difference.leaves_values_uncompared()
                 && (options.rows_only || difference.kind == "table")

@@ -274,7 +274,7 @@ impl ComparisonSplitter<'_> {
 
     fn is_target_written_by_job(&self) -> bool {
         match &self.spec.purpose {
-            JobPurpose::Verify(options) => options.following.is_some() && !options.rows_alone,
+            JobPurpose::Verify(options) => options.following.is_some() && !options.ignores_schema,
             _ => !self.spec.has_rows(),
         }
     }

@@ -19,7 +19,7 @@ pub fn to_verify_spec(spec: JobSpec, mut options: VerifyOptions) -> JobSpec {
         && !spec.makes_tables()
         && !spec.has_rows()
         && spec.source.engine() != spec.target.engine();
-    options.rows_only |= loads_existing_tables && !options.rows_alone;
+    options.rows_only |= loads_existing_tables && !options.ignores_schema;
     // A job with a filter may also have adopted tables that it shares.
     let may_share = spec.shares_tables() || (spec.has_rows() && spec.has_filters());
     JobSpec {
@@ -83,7 +83,7 @@ pub fn derive_verify_spec(
         let fix = format!("sterna resume -j {}", job.job);
         return Err(Failure::new(Code::WrongState, what).fix(fix));
     }
-    options.rows_alone = migration.phase == Phase::CutOver;
+    options.ignores_schema = migration.phase == Phase::CutOver;
     options.following = following.then(|| JobUid(job.uid.clone()));
     spec.name.clone_from(&migration.job);
     Ok(to_verify_spec(spec, options))

@@ -78,10 +78,10 @@ impl WorkerService {
 
 #[tonic::async_trait]
 impl v1::worker_server::Worker for WorkerService {
-    type AttendStream = DirectivesStream;
+    type ExchangeReportsStream = DirectivesStream;
     type FetchPlanStream = PageStream;
 
-    async fn attend(
+    async fn exchange_reports(
         &self,
         request: Request<Streaming<v1::Report>>,
     ) -> Result<Response<DirectivesStream>, Status> {

@@ -233,7 +233,7 @@ async fn run_session(
     };
     let (reports, outgoing) = mpsc::channel(4);
     reports.send(report(config, &[])).await.expect("a queue");
-    let Ok(stream) = client.attend(ReceiverStream::new(outgoing)).await else {
+    let Ok(stream) = client.exchange_reports(ReceiverStream::new(outgoing)).await else {
         return;
     };
     let mut stream = stream.into_inner();

@@ -187,10 +187,10 @@ struct FakeSession {
 
 #[tonic::async_trait]
 impl Worker for FakeWorkerService {
-    type AttendStream = DirectiveStream;
+    type ExchangeReportsStream = DirectiveStream;
     type FetchPlanStream = stream::Iter<std::vec::IntoIter<Result<v1::Page, Status>>>;
 
-    async fn attend(
+    async fn exchange_reports(
         &self,
         request: Request<Streaming<v1::Report>>,
     ) -> Result<Response<DirectiveStream>, Status> {
@@ -199,13 +199,13 @@ impl Worker for FakeWorkerService {
             return Err(not_leader(leader.as_deref()));
         }
         inner.sessions += 1;
-        let attending = FakeSession {
+        let session = FakeSession {
             inner: Arc::clone(&self.0),
             reports: request.into_inner(),
             ended: false,
         };
         Ok(Response::new(Box::pin(stream::unfold(
-            attending,
+            session,
             next_directives,
         ))))
     }

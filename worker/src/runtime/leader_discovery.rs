@@ -218,7 +218,7 @@ async fn connect_to(
         let (reports, newest) = watch::channel(report);
         let mut request = tonic::Request::new(WatchStream::new(newest));
         known.name_cluster(&address, request.metadata_mut());
-        let answer = client(channel.clone()).attend(request).await;
+        let answer = client(channel.clone()).exchange_reports(request).await;
         let metadata = match &answer {
             Ok(response) => response.metadata(),
             Err(status) => status.metadata(),

@@ -61,7 +61,7 @@ impl SourcePresence {
             .get(&key)
             .is_none_or(|known| known.revision < job.revision)
         {
-            let mut attending = JoinSet::new();
+            let mut session = JoinSet::new();
             let is_delayed = matches!(
                 task,
                 Some(
@@ -70,9 +70,9 @@ impl SourcePresence {
                         | TaskKind::Compare { still: true, .. }
                 )
             );
-            attending.spawn(maintain_session(source, job.keeper().clone(), is_delayed));
+            session.spawn(maintain_session(source, job.keeper().clone(), is_delayed));
             let session = PresenceSession {
-                _session: attending,
+                _session: session,
                 revision: job.revision,
                 last_used: Instant::now(),
             };
@@ -83,11 +83,11 @@ impl SourcePresence {
     /// Closes the sessions of jobs that have been absent from `jobs` for longer than the idle
     /// timeout.
     pub(crate) fn keep_only(&self, jobs: &BTreeSet<JobId>) {
-        self.jobs().retain(|(job, _), attended| {
+        self.jobs().retain(|(job, _), held| {
             if jobs.contains(job) {
-                attended.last_used = Instant::now();
+                held.last_used = Instant::now();
             }
-            attended.last_used.elapsed() < IDLE_TIMEOUT
+            held.last_used.elapsed() < IDLE_TIMEOUT
         });
     }
 

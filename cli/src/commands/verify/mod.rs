@@ -112,7 +112,7 @@ fn verify_options(args: &VerifyArgs) -> VerifyOptions {
         fast: args.fast,
         rows_per_second: args.rate,
         following: None,
-        rows_alone: false,
+        ignores_schema: false,
         rows_only: args.rows_only
             || matches!(
                 args.job.target_mode,
@@ -296,7 +296,7 @@ mod tests {
             fast: true,
             rows_per_second: Some(200_000),
             following: None,
-            rows_alone: false,
+            ignores_schema: false,
             rows_only: false,
         };
         assert_eq!(spec.purpose, JobPurpose::Verify(expected));

@@ -51,7 +51,7 @@ pub(super) async fn derive_specs(
         include.retain(|pattern| !replicated.contains(pattern));
         if !include.is_empty() {
             let mut options = verify_options(args);
-            options.rows_alone = true;
+            options.ignores_schema = true;
             specs.push(to_verify_spec(JobSpec { include, ..spec }, options));
         }
     }

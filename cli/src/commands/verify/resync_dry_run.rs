@@ -103,7 +103,7 @@ async fn compare(
 
 fn comparison_spec(mut spec: JobSpec) -> JobSpec {
     let options = VerifyOptions {
-        rows_alone: spec.reverse.is_some(),
+        ignores_schema: spec.reverse.is_some(),
         ..VerifyOptions::default()
     };
     // The expected differences are no reason for an alert.

@@ -417,7 +417,7 @@ pub fn objects_on_tables(
 pub(crate) fn select_views_to_verify(plan: &mut Plan, spec: &JobSpec, existing: &ExistingObjects) {
     plan.strategy.inventory = plan.inventory();
     plan.omissions.clear();
-    let is_full = matches!(&spec.purpose, JobPurpose::Verify(options) if !options.rows_alone && !options.rows_only && options.columns.is_empty() && options.sample_permille.is_none());
+    let is_full = matches!(&spec.purpose, JobPurpose::Verify(options) if !options.ignores_schema && !options.rows_only && options.columns.is_empty() && options.sample_permille.is_none());
     if !is_full || plan.source.archive.is_some() || plan.target.archive.is_some() {
         return plan.ported.clear();
     }

@@ -66,7 +66,7 @@ impl JobSpec {
         matches!(self.chain, Some(BackupChainRole::CopiesFor(_)))
             || self.reload.is_some()
             || self.reverses_ddl()
-            || matches!(&self.purpose, super::JobPurpose::Verify(options) if options.rows_alone)
+            || matches!(&self.purpose, super::JobPurpose::Verify(options) if options.ignores_schema)
     }
 
     /// Returns whether the job restores an archive to a given time or position.

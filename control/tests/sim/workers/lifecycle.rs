@@ -194,9 +194,9 @@ impl Simulation {
         }
         let incarnation = self.rng.next();
         let name = self.processes[worker].name.clone();
-        let attends = self.rng.below(self.cluster.nodes.len() as u64) as usize;
+        let coordinator = self.rng.below(self.cluster.nodes.len() as u64) as usize;
         self.processes[worker] =
-            WorkerProcess::new(name, incarnation, attends, self.now, self.bugs);
+            WorkerProcess::new(name, incarnation, coordinator, self.now, self.bugs);
         self.schedule_in(
             5,
             SimEvent::Process {

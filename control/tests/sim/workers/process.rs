@@ -102,7 +102,7 @@ impl WorkerProcess {
     pub fn new(
         name: String,
         incarnation: u64,
-        attends: usize,
+        coordinator: usize,
         now: u64,
         bugs: BugSet,
     ) -> WorkerProcess {
@@ -113,7 +113,7 @@ impl WorkerProcess {
             up: true,
             paused: false,
             stopping: None,
-            coordinator: attends,
+            coordinator,
             term: 0,
             last_contact: now,
             sent: Vec::new(),

@@ -304,7 +304,7 @@ impl LargeObjectSync<'_> {
             }
             let started = Instant::now();
             let reading = match &snapshot {
-                Some(snapshot) => snapshot.pieces(read),
+                Some(snapshot) => snapshot.read_large_objects(read),
                 None => self.source.large_object_source().read_chunks(read),
             };
             let mut chunks = ctx.meter.timed(WaitOn::Source, reading).await?;

@@ -271,7 +271,7 @@ async fn advance(
 /// at its cutover or completion.
 async fn compares_counters(target: &dyn Connector, spec: &JobSpec) -> Result<bool> {
     let is_full = matches!(&spec.purpose, JobPurpose::Verify(options)
-        if options.following.is_none() && !options.rows_only && !options.rows_alone);
+        if options.following.is_none() && !options.rows_only && !options.ignores_schema);
     if !is_full || spec.preview.is_some() || spec.has_filters() {
         return Ok(false);
     }

@@ -52,7 +52,8 @@ struct ApplyCommitRecord {
     by: Epoch,
     /// The serialized checkpoint, or empty if no changes had been applied yet.
     mark: String,
-    pieces: Vec<StagedChangeObject>,
+    #[serde(rename = "pieces")]
+    objects: Vec<StagedChangeObject>,
     #[serde(default)]
     journaled: ChangeFileSet,
     /// The object that holds the [`SchemaTimeline`] at the checkpoint.
@@ -180,7 +181,7 @@ pub(crate) async fn for_each_staged_change(
 ) -> Result<()> {
     for no in 0..count_commits(records).await? {
         let found = require_commit(records, no).await?;
-        let objects = found.pieces.iter();
+        let objects = found.objects.iter();
         for object in objects.filter(|object| object.tables.contains(&table)) {
             let data = records.0.read(&object.stored).await?;
             let mut rest = &data[..];
@@ -259,7 +260,7 @@ impl ArchiveApplier {
             let record = ApplyCommitRecord {
                 by: fence,
                 mark: checkpoint.clone(),
-                pieces: Vec::new(),
+                objects: Vec::new(),
                 timeline: self.timeline.clone(),
                 journaled: ChangeFileSet {
                     next,
@@ -425,7 +426,7 @@ impl TargetApplier for ArchiveApplier {
             timeline: self.timeline.clone(),
             by: self.work.fence(),
             mark: checkpoint.clone(),
-            pieces: std::mem::take(&mut self.staged_objects),
+            objects: std::mem::take(&mut self.staged_objects),
             journaled,
         };
         self.append_commit(&record).await?;

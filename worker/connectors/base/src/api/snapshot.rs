@@ -65,7 +65,7 @@ pub trait Snapshot: Send + Sync {
     }
 
     /// Reads the next chunks of large objects in the snapshot. See `LargeObjectSource::read_chunks`.
-    async fn pieces(&self, _: LargeObjectCursor) -> Result<Vec<LargeObjectChunk>> {
+    async fn read_large_objects(&self, _: LargeObjectCursor) -> Result<Vec<LargeObjectChunk>> {
         Ok(Vec::new())
     }
 

@@ -398,7 +398,7 @@ impl Snapshot for PostgresSnapshot {
         Ok(objects)
     }
 
-    async fn pieces(&self, read: LargeObjectCursor) -> Result<Vec<LargeObjectChunk>> {
+    async fn read_large_objects(&self, read: LargeObjectCursor) -> Result<Vec<LargeObjectChunk>> {
         let Some(id) = &self.id else {
             let mut holder = self.holding_session().await?;
             return large_objects::read_chunks(&mut holder, read).await;

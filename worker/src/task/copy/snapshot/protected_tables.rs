@@ -128,8 +128,8 @@ impl Snapshot for SnapshotWithTables {
         self.snapshot.large_objects(range).await
     }
 
-    async fn pieces(&self, read: LargeObjectCursor) -> Result<Vec<LargeObjectChunk>> {
-        self.snapshot.pieces(read).await
+    async fn read_large_objects(&self, read: LargeObjectCursor) -> Result<Vec<LargeObjectChunk>> {
+        self.snapshot.read_large_objects(read).await
     }
 
     async fn keep_alive(&self) -> Result<()> {
