@@ -181,7 +181,21 @@ impl State {
         };
         (stream.is_on_hold, stream.checkpoints_when_idle) = (false, false);
         let follows = stream.phase() == Phase::Following && stream.ending().is_none();
-        if follows && !stream.has_open_follow() {
+        if !follows {
+            return;
+        }
+        // The task of a cutover omits the bypass and some checks.
+        stream.units.drop_matching_tasks(|task| {
+            task.kind.is_endless()
+                && matches!(
+                    task.kind,
+                    TaskKind::Follow {
+                        checkpoints_when_idle: true,
+                        ..
+                    }
+                )
+        });
+        if !stream.has_open_follow() {
             stream.add_follow(CdcStopPoint::Open);
         }
     }
