@@ -260,8 +260,8 @@ pub struct FollowProgress {
     #[serde(default)]
     pub lag_unknown: bool,
     pub log: LogState,
-    /// Changes read from the change log since the task started. The next field counts those applied
-    /// to the target.
+    /// Changes read from the change log since the task started or last reported its checkpoint. The
+    /// next field counts those applied to the target.
     pub read: ChangeCounts,
     pub applied: ChangeCounts,
     /// Whether the target has become transactionally consistent, and has shown only whole source
@@ -277,7 +277,7 @@ pub enum CdcWarning {
     #[error("waiting for DDL: {0}")]
     AwaitingDdl(String),
     /// The tables of an alteration that takes long.
-    #[error("altering {0} on the target; the other tables keep flowing")]
+    #[error("altering {0} on the target")]
     Altering(String),
     /// An error that the task retries by itself.
     #[error("{0}")]

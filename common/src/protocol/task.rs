@@ -40,7 +40,7 @@ pub enum TaskKind {
     /// log, and wait for its open transactions to end.
     Secure,
     /// Apply source changes to the target, starting at its checkpoint or else at `from`. Tables in
-    /// `apart` are skipped; a continuous task ends when it finds more such tables.
+    /// `apart` are skipped; a continuous task reports any further such tables.
     Follow {
         from: StartPosition,
         to: CdcStopPoint,

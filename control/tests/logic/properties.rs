@@ -5,7 +5,7 @@ use common::base::error_code::{Code, ErrorClass, Failure};
 use common::base::id::{PartitionNo, WorkerId};
 use common::cdc::{CdcAvailability, FollowMode};
 use common::protocol::lease::{Epoch, Lease, WorkUnit};
-use common::protocol::task::TaskKind;
+use common::protocol::task::{TaskKind, TaskResult};
 use common::spec::job::{JobPurpose, JobSpec, TargetMode};
 use common::verify::{RepairOptions, TableRange, VerifyOptions};
 use control::scheduling::failure_detector::WorkerHealth;
@@ -29,6 +29,8 @@ enum ClusterEvent {
     Released(usize),
     TaskDone(usize, bool),
     TaskFailed(usize),
+    /// A task reports its checkpoint, and keeps running.
+    Checkpoint(usize),
     Stale(usize, u32),
     Intent(bool),
     Complete,
@@ -51,6 +53,7 @@ fn any_event() -> impl Strategy<Value = ClusterEvent> {
         1 => (0usize..8).prop_map(ClusterEvent::Released),
         4 => (0usize..8, any::<bool>()).prop_map(|(n, unmoved)| ClusterEvent::TaskDone(n, unmoved)),
         1 => (0usize..8).prop_map(ClusterEvent::TaskFailed),
+        1 => (0usize..8).prop_map(ClusterEvent::Checkpoint),
         2 => (0usize..8, 0u32..3).prop_map(|(n, back)| ClusterEvent::Stale(n, back)),
         1 => any::<bool>().prop_map(ClusterEvent::Intent),
         1 => Just(ClusterEvent::Complete),
@@ -212,6 +215,7 @@ fn command_for_event(model: &ClusterModel, what: ClusterEvent) -> Option<Command
                 failure,
             }
         }
+        ClusterEvent::Checkpoint(n) => return checkpoint_report(model, n),
         ClusterEvent::Complete => cluster_model::complete_command(),
         ClusterEvent::Cut(n, kept) => {
             let count = model.state.job(JOB)?.units.partitions().len();
@@ -228,6 +232,14 @@ fn command_for_event(model: &ClusterModel, what: ClusterEvent) -> Option<Command
         }
         _ => return None,
     })
+}
+
+fn checkpoint_report(model: &ClusterModel, n: usize) -> Option<Command> {
+    let (lease, kind) = pick(&model.running_tasks(), n)?;
+    let TaskResult::Followed(checkpoint) = model.task_result(&kind, true) else {
+        return None;
+    };
+    Some(Command::RecordCheckpoint { lease, checkpoint })
 }
 
 /// Returns the jobs and workers of a state, excluding the clock and the event log.

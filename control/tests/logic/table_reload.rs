@@ -8,7 +8,7 @@ use common::base::id::{JobId, TableNo, WorkerId};
 use common::cdc::{
     CdcAvailability, Checkpoint, DriftMode, FollowMode, StaleCause, TableSuspension,
 };
-use common::cutover::Side;
+use common::cutover::{CutoverOperation, Side};
 use common::protocol::lease::Lease;
 use common::protocol::messages::WorkOrder;
 use common::protocol::recovery_task::SyncStep;
@@ -21,7 +21,7 @@ use common::verify::{DifferenceKind, SchemaDifference, TableRange};
 use control::scheduling::directives::worker_directives;
 use control::state::Entry;
 use control::state::{
-    Command, EventKind, Intent, Phase, Rejected, SwitchRequest, TablePhase, TaskStage,
+    Command, CutoverStep, EventKind, Intent, Phase, Rejected, SwitchRequest, TablePhase, TaskStage,
 };
 
 use crate::support::cluster_model::{self, ClusterModel, JOB, schema};
@@ -178,25 +178,32 @@ impl ReloadCluster {
         result
     }
 
-    /// Ends the job's running CDC task with a checkpoint modified by `change`.
-    fn finish_cdc_task(&mut self, change: impl Fn(&mut Checkpoint)) {
+    /// Reports a checkpoint modified by `change`. Like a worker, it ends the task if the leader refuses.
+    fn report_checkpoint(&mut self, change: impl Fn(&mut Checkpoint)) {
         let TaskResult::Followed(mut checkpoint) = self.follow_result() else {
             panic!("a CDC task must end with a checkpoint");
         };
         change(&mut checkpoint);
+        let lease = self.cdc_lease();
+        let result = TaskResult::Followed(checkpoint.clone());
+        let reported = self
+            .model
+            .apply(Command::RecordCheckpoint { lease, checkpoint });
+        reported
+            .or_else(|_| self.model.apply(Command::RecordTask { lease, result }))
+            .expect("the lease is current");
+    }
+
+    fn cdc_lease(&self) -> Lease {
         let job = self.model.state.job(JOB).expect("the job exists");
         let open = { job.units.leased_tasks() }.find(|(_, task)| task.kind.is_endless());
-        let (no, task) = open.expect("the CDC job has a plan");
-        let lease = self.model.task_lease(no.0, task.epoch.0);
-        let result = TaskResult::Followed(checkpoint);
-        self.model
-            .apply(Command::RecordTask { lease, result })
-            .expect("the lease is current");
+        let (no, task) = open.expect("the CDC task is running");
+        self.model.task_lease(no.0, task.epoch.0)
     }
 
     /// Makes the CDC task report that `users` was altered and is suspended.
     fn suspend_users_table(&mut self, why: &str) {
-        self.finish_cdc_task(|checkpoint| {
+        self.report_checkpoint(|checkpoint| {
             let suspension = TableSuspension::altered(why.to_owned(), false);
             checkpoint.apart.aside.insert(TableNo(1), suspension);
         });
@@ -278,6 +285,73 @@ fn suspended_table_is_reloaded_automatically() {
 }
 
 #[test]
+fn reload_starts_beside_the_task_that_reported_its_table() {
+    let mut cluster = ReloadCluster::following(DriftMode::Apply);
+    let lease = cluster.cdc_lease();
+    cluster.suspend_users_table("ALTER TABLE users DROP COLUMN a");
+    assert_eq!(cluster.cdc_lease(), lease);
+    assert!(cluster.model.state.reload_of(JOB).is_some());
+
+    cluster.set_intent(Intent::Pause);
+    let checkpoint = Box::default();
+    let late = cluster
+        .model
+        .apply(Command::RecordCheckpoint { lease, checkpoint });
+    assert!(late.is_err(), "the lease was revoked");
+}
+
+#[test]
+fn aborted_cutover_leaves_an_ordinary_cdc_task() {
+    let mut cluster = ReloadCluster::following(DriftMode::Stop);
+    let modes = |cluster: &ReloadCluster| {
+        let job = cluster.model.state.job(JOB).expect("the job exists");
+        let open = job.units.leased_tasks().chain(job.units.waiting_tasks());
+        Vec::from_iter(open.filter_map(|(_, task)| match task.kind {
+            TaskKind::Follow {
+                checkpoints_when_idle,
+                ..
+            } => Some(checkpoints_when_idle),
+            _ => None,
+        }))
+    };
+    let request = SwitchRequest {
+        job: JOB,
+        to: Side::Target,
+        dry_run: false,
+        without_reverse: true,
+    };
+    cluster
+        .model
+        .apply(Command::Switch(request))
+        .expect("the job is in sync");
+    cluster.run_until_idle(&|_, task| match task {
+        TaskKind::Cutover(step) if step.act == CutoverOperation::Arm => {
+            Some(Err(Failure::new(Code::TargetRejected, "no privilege")))
+        }
+        TaskKind::Cutover(step)
+            if matches!(
+                step.act,
+                CutoverOperation::Look | CutoverOperation::CheckDefinitions
+            ) =>
+        {
+            Some(Ok(TaskResult::Checked(Vec::new())))
+        }
+        TaskKind::Cutover(_) => Some(Ok(TaskResult::Done)),
+        _ => None,
+    });
+    let job = cluster.model.state.job(JOB).expect("the job exists");
+    let attempt = job.attempt().expect("the cutover began");
+    assert!(
+        attempt
+            .took
+            .iter()
+            .any(|(step, _)| *step == CutoverStep::Arming)
+    );
+    assert_eq!(attempt.step, CutoverStep::Undone);
+    assert_eq!(modes(&cluster), [false]);
+}
+
+#[test]
 fn table_altered_before_its_copy_is_reloaded_alone() {
     for drift in [DriftMode::Apply, DriftMode::Stop] {
         let mut cluster = ReloadCluster::submitted(drift);
@@ -299,7 +373,7 @@ fn table_altered_before_its_copy_is_reloaded_alone() {
 fn new_table_is_added_to_the_job() {
     let mut cluster = ReloadCluster::following(DriftMode::Apply);
     cluster.has_new_table = true;
-    cluster.finish_cdc_task(|checkpoint| {
+    cluster.report_checkpoint(|checkpoint| {
         checkpoint.apart.newcomers.insert("newer".to_owned());
     });
     cluster.run_until_idle(NO_OVERRIDE);
@@ -326,7 +400,7 @@ fn refused_cutover_has_the_remedies_for_a_new_table() {
     };
     let mut cluster = ReloadCluster::following(DriftMode::Stop);
     cluster.has_new_table = true;
-    cluster.finish_cdc_task(|checkpoint| {
+    cluster.report_checkpoint(|checkpoint| {
         checkpoint.apart.newcomers.insert("newer".to_owned());
     });
     cluster.run_until_idle(NO_OVERRIDE);
@@ -442,7 +516,7 @@ fn table_dropped_before_its_reload_is_left_unchanged() {
 #[test]
 fn job_completes_after_all_source_tables_are_dropped() {
     let mut cluster = ReloadCluster::following(DriftMode::Apply);
-    cluster.finish_cdc_task(|checkpoint| {
+    cluster.report_checkpoint(|checkpoint| {
         for table in [TableNo(0), TableNo(1)] {
             let suspension = TableSuspension::altered("DROP TABLE".to_owned(), true);
             checkpoint.apart.aside.insert(table, suspension);

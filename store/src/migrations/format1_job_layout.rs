@@ -66,7 +66,12 @@ fn gather_kind(job: &mut Document) {
         "reload".into()
     } else if !spec["reverse"].is_nil() {
         "reverse".into()
-    } else if is_archive && cutover["attempt"].is_nil() {
+    } else if is_archive
+        && matches!(
+            cutover["attempt"]["step"].as_str(),
+            None | Some("done" | "undone")
+        )
+    {
         // A backup could begin a cutover, which it must still be able to roll back.
         "backup".into()
     } else {

@@ -227,12 +227,7 @@ async fn run_task(ctx: &TaskContext, kind: TaskKind) -> UnitExit {
         if matches!(kind, TaskKind::Follow { .. } | TaskKind::Release) {
             abandoned_jobs::remove(ctx).boxed().await?;
         }
-        if matches!(kind, TaskKind::Follow { .. } | TaskKind::Resync(_)) {
-            inactive_side::require_write_block(ctx).boxed().await?;
-        }
-        if starts_replacing_rows(&kind) {
-            inspect::superseded::check_before_task(ctx).boxed().await?;
-        }
+        require_inactive_target(ctx, &kind).await?;
         let result = dispatch(ctx, kind).await?;
         fault_injection::point(Fault::WorkerAfterTask).await?;
         Ok(result)
@@ -353,7 +348,7 @@ async fn context_for_task(
     pins: &ServerPins,
 ) -> Result<Arc<LoadedJob>> {
     match task {
-        // The plan includes the tables that finished CDC tasks altered.
+        // The plan includes the tables that CDC has reported as altered.
         task if task.first_member().table().is_some() => Ok(with_staging_tables(job)),
         // After a cutover, the plan is newer than the checkpoint of the original replication.
         TaskKind::Cutover(step) if !step.is_first => Ok(job),
@@ -413,6 +408,17 @@ fn runs_after_cdc(kind: &TaskKind) -> bool {
             | TaskKind::Catalogue { .. }
             | TaskKind::Resync(_)
     )
+}
+
+/// Fails if the task would write to a side on which applications can write.
+async fn require_inactive_target(ctx: &TaskContext, kind: &TaskKind) -> Result<()> {
+    if matches!(kind, TaskKind::Follow { .. } | TaskKind::Resync(_)) {
+        inactive_side::require_write_block(ctx).boxed().await?;
+    }
+    if starts_replacing_rows(kind) {
+        inspect::superseded::check_before_task(ctx).boxed().await?;
+    }
+    Ok(())
 }
 
 /// Returns whether the task begins to change rows that the target already has: by CDC, a sync, a reload

@@ -119,6 +119,7 @@ impl State {
         };
         let mut kind = task.kind.clone();
         job.forget_abandoned_children();
+        job.outage = None;
         if let Err(failure) = job.record_checkpoint(checkpoint) {
             self.fail(lease.job, failure);
             return Ok(Applied::Done);

@@ -132,7 +132,7 @@ pub struct Job {
     /// The CDC start position, once the source retains its change log for the job.
     #[serde(default)]
     pub secured: Option<StartPosition>,
-    /// The checkpoint reported by the last finished CDC task, for display and verification. A new
+    /// The checkpoint that a CDC task reported last, for display and verification. A new
     /// task resumes from the checkpoint on the target instead.
     #[serde(default)]
     pub followed: Option<Checkpoint>,

@@ -25,7 +25,7 @@ pub enum Stage {
     Verifying,
     /// Ranges of the target are made equal to the source's.
     Repairing,
-    /// A cutover has occurred, and `Job::authority` is the active side. A separate job replicates
+    /// A cutover has occurred, and `Job::active_side` is the active side. A separate job replicates
     /// to the other side. Ends with `Complete`.
     CutOver,
 }

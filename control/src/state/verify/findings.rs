@@ -51,13 +51,8 @@ impl Findings {
         if found.counts == Default::default() {
             return;
         }
-        let stored: usize = self
-            .differing
-            .values()
-            .map(|other| other.listed.len())
-            .sum();
         let mut listed = found.listed;
-        listed.truncate(DIFFERENCES_PER_JOB.saturating_sub(stored));
+        listed.truncate(self.room_for_differences());
         let differing = DifferingRange {
             table,
             range,
@@ -65,6 +60,15 @@ impl Findings {
             listed,
         };
         self.differing.insert(range, differing);
+    }
+
+    /// Returns how many more rows can be listed. The search ends with the ranges that use up the limit.
+    fn room_for_differences(&self) -> usize {
+        let mut stored = self.differing.values().map(|range| range.listed.len());
+        let room = stored.try_fold(DIFFERENCES_PER_JOB, |room, count| {
+            room.checked_sub(count).filter(|left| *left > 0)
+        });
+        room.unwrap_or(0)
     }
 
     pub(crate) fn record_repaired_rows(&mut self, table: TableNo, rows: RewrittenRows) {

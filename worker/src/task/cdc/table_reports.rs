@@ -22,7 +22,10 @@ pub(super) async fn report(
     let reply = contexts
         .transfer
         .report_checkpoint(ctx.lease, uid, checkpoint);
-    let Ok((revision, TaskKind::Follow { apart, .. })) = reply.await else {
+    let Ok((revision, kind)) = reply.await else {
+        return Ok(None);
+    };
+    let TaskKind::Follow { apart, .. } = kind.clone() else {
         return Ok(None);
     };
     let job = contexts.get(ctx.lease.job, uid, revision, &PlanScope::Whole);
@@ -30,5 +33,6 @@ pub(super) async fn report(
         job: job.await?,
         ..ctx.clone()
     };
+    crate::task::require_inactive_target(&ctx, &kind).await?;
     Ok(Some((ctx, apart)))
 }

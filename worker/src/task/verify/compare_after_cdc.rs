@@ -44,7 +44,7 @@ pub(crate) async fn run(
     writes_blocked: bool,
     part: Option<PartitionSpec>,
 ) -> Result<TaskResult> {
-    // The plan includes the changes of finished CDC tasks, but during a cutover one is still running.
+    // The plan includes the changes that CDC has reported, but during a cutover it is still running.
     let altered = if writes_blocked {
         let stored = read_checkpoint(ctx).await?.altered.remove(&no);
         stored.map(|table| table.with_later_acceptances(&ctx.job.spec))

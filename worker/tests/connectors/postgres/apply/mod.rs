@@ -24,7 +24,6 @@ use crate::support::net_changes::{ApplyNetChanges, no_changes, push_row, text};
 
 struct PostgresApplyFixture {
     job: JobUid,
-    source: Postgres,
     target: Postgres,
     plans: Vec<TablePlan>,
 }
@@ -74,12 +73,7 @@ impl PostgresApplyFixture {
                 .await
                 .expect("the primary key should be created");
         }
-        PostgresApplyFixture {
-            job,
-            source,
-            target,
-            plans,
-        }
+        PostgresApplyFixture { job, target, plans }
     }
 
     async fn start_applier(&self) -> Box<dyn TargetApplier> {
