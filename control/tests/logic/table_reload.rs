@@ -303,6 +303,25 @@ fn reload_starts_beside_the_task_that_reported_its_table() {
 #[test]
 fn aborted_cutover_leaves_an_ordinary_cdc_task() {
     let mut cluster = ReloadCluster::following(DriftMode::Stop);
+    let mut spec = Box::new(
+        cluster
+            .model
+            .state
+            .job(JOB)
+            .expect("the job exists")
+            .spec
+            .clone(),
+    );
+    spec.cutover.max_proof_age_ms = None;
+    let amendment = Command::AmendJob {
+        job: JOB,
+        spec,
+        before: None,
+    };
+    cluster
+        .model
+        .apply(amendment)
+        .expect("the option can change");
     let modes = |cluster: &ReloadCluster| {
         let job = cluster.model.state.job(JOB).expect("the job exists");
         let open = job.units.leased_tasks().chain(job.units.waiting_tasks());

@@ -6,9 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::record::{Change, MergeError, Record, mismatch};
-use crate::state::{Cutover, CutoverAttempt, Findings, Job};
-use common::base::id::JobId;
-use common::cutover::Side;
+use crate::state::{Cutover, CutoverAttempt, Findings};
 use common::spec::job::{JobPurpose, JobSpec};
 
 /// What a job is for. It is decided at submission and never changes.
@@ -102,23 +100,5 @@ impl Record for Kind {
         fields
             .into_iter()
             .try_for_each(|(_, change)| findings.merge_change(change))
-    }
-}
-
-impl Job {
-    /// Returns the side to which applications write.
-    pub fn active_side(&self) -> Side {
-        let cutover = self.kind.cutover();
-        cutover.map_or(Side::Source, |cutover| cutover.active_side)
-    }
-
-    /// Returns the most recent cutover or failback attempt.
-    pub fn attempt(&self) -> Option<&CutoverAttempt> {
-        self.kind.cutover()?.attempt.as_ref()
-    }
-
-    /// Returns the job that replicates to the inactive side after a cutover.
-    pub fn reverse_job(&self) -> Option<JobId> {
-        self.kind.cutover()?.reverse_job
     }
 }

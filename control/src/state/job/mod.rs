@@ -35,11 +35,12 @@ use self::run::Run;
 use super::cdc::recovery_state::{Resync, SourceFailover, SyncQueue};
 use super::copy::snapshot_state::SnapshotState;
 use super::table::alterations::Alterations;
-use super::{Ending, Intent, Kind, Phase, Reloads, Stage, Tables, Units};
+use super::{CutoverAttempt, Ending, Intent, Kind, Phase, Reloads, Stage, Tables, Units};
 use crate::record::{SharedVec, record_fields};
 use common::base::error_code::{Code, Failure};
 use common::base::id::{JobId, JobUid, Millis, TableNo, WorkerId};
 use common::cdc::{Checkpoint, StartPosition};
+use common::cutover::Side;
 use common::plan::Plan;
 use common::row::digest::Digest;
 use common::schema::inventory::Item;
@@ -47,7 +48,7 @@ use common::schema::server_identity::JobServers;
 use common::schema::{Catalog, WriteCounters};
 use common::spec::job::{JobSpec, NotifyEvent};
 use common::throttle::{ThrottleRecord, ThrottleSettings};
-use common::verify::SchemaDifference;
+use common::verify::{SchemaDifference, TableVerdict};
 
 /// The evidence that the copy is consistent despite possible writes to the source.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -337,6 +338,28 @@ impl Job {
             Run::Ended { at, .. } => Some(at),
             _ => None,
         }
+    }
+
+    /// Returns the side to which applications write.
+    pub fn active_side(&self) -> Side {
+        let cutover = self.kind.cutover();
+        cutover.map_or(Side::Source, |cutover| cutover.active_side)
+    }
+
+    /// Returns the most recent cutover or failback attempt.
+    pub fn attempt(&self) -> Option<&CutoverAttempt> {
+        self.kind.cutover()?.attempt.as_ref()
+    }
+
+    /// Returns the job that replicates to the inactive side after a cutover.
+    pub fn reverse_job(&self) -> Option<JobId> {
+        self.kind.cutover()?.reverse_job
+    }
+
+    /// Returns the result for each table of a comparison, assessment or repair.
+    pub fn verdicts(&self) -> impl Iterator<Item = &TableVerdict> {
+        let findings = self.kind.findings().into_iter();
+        findings.flat_map(|findings| findings.verdicts.iter())
     }
 
     /// Returns the job for which this one reloads tables or replicates in reverse.

@@ -3,7 +3,6 @@
 use serde::{Deserialize, Serialize};
 
 use crate::record::{SharedMap, SharedVec, record_fields};
-use crate::state::Job;
 use common::assessment::scan_result::{ViolatingRows, merge_problems};
 use common::base::id::TableNo;
 use common::base::limits::DIFFERENCES_PER_JOB;
@@ -83,13 +82,5 @@ impl Findings {
         for (verdict, violations) in self.verdicts.iter_mut().zip(tables) {
             verdict.violations = violations;
         }
-    }
-}
-
-impl Job {
-    /// Returns the result for each table of a comparison, assessment or repair.
-    pub fn verdicts(&self) -> impl Iterator<Item = &TableVerdict> {
-        let findings = self.kind.findings().into_iter();
-        findings.flat_map(|findings| findings.verdicts.iter())
     }
 }
