@@ -6,7 +6,7 @@
 //!
 //! Invariants:
 //!
-//! - Whoever takes the CDC fence while the spool is open also takes the fence of the bypass.
+//! - Each task that takes the CDC fence while the spool is open also takes the fence of the bypass.
 //! - The CDC task stops the bypass before it passes the bypass's position. It therefore knows of each
 //!   change whether the bypass has applied it, and trims no row that the bypass needs.
 
