@@ -392,6 +392,7 @@ fn fixed_bugs_stay_fixed() {
         "postgres postgres follow row-security adopt",
         "postgres postgres follow lagging-replica @foreign-keys-midway target-failover",
         "sqlite postgres apply auto-resync lagging-replica drop-column catch-up target-failover",
+        "postgres postgres apply truncate drop-column",
         "sqlite mariadb follow stock-target cutover",
         "sqlite sqlite apply rename-table cutover",
         "sqlite mysql9 copy recreate",

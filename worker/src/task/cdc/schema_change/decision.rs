@@ -23,6 +23,9 @@ pub(super) enum TargetState {
     Migrated,
     /// The table holds the new rows as it did the old ones.
     Sufficient,
+    /// Like `Sufficient`, but the table still has a column that the source has dropped, with the
+    /// source's old definition.
+    SpareColumn,
     /// The affected columns have the source's old definition.
     AsBefore,
     Different,
@@ -79,9 +82,15 @@ pub(super) fn decide(situation: Situation) -> Decision {
         (Some(Policy::Rebuild), _) => Decision::Rebuild,
         // Without a sync, the table is unverified until its rows are compared.
         (_, TargetState::Migrated) => Decision::Adopt,
-        (_, TargetState::Sufficient) if keeps_rows || can_sync => Decision::Adopt,
-        (_, TargetState::Sufficient) => Decision::Stop,
-        (Some(Policy::AlterMatching), TargetState::AsBefore) if can_alter => Decision::Alter,
+        (Some(Policy::AlterMatching), TargetState::AsBefore | TargetState::SpareColumn)
+            if can_alter =>
+        {
+            Decision::Alter
+        }
+        (_, TargetState::Sufficient | TargetState::SpareColumn) if keeps_rows || can_sync => {
+            Decision::Adopt
+        }
+        (_, TargetState::Sufficient | TargetState::SpareColumn) => Decision::Stop,
         _ => Decision::Wait,
     };
     let halts = matches!(decision, Decision::Wait | Decision::Stop);
@@ -100,13 +109,21 @@ mod tests {
     fn only_the_jobs_own_tables_are_rebuilt() {
         use ChangeAction::{Alter, AlterAndSync, Rebuild};
         use DefinitionPolicy::{AlterMatching, Keep, Rebuild as Own};
-        use TargetState::{AsBefore, Different, Migrated, Sufficient};
+        use TargetState::{AsBefore, Different, Migrated, SpareColumn, Sufficient};
         for (policy, action, can_sync, target, expected) in [
             (Some(Own), AlterAndSync, true, AsBefore, Decision::Alter),
             (Some(Own), AlterAndSync, false, AsBefore, Decision::Rebuild),
             (Some(AlterMatching), Alter, true, AsBefore, Decision::Alter),
             (Some(AlterMatching), Alter, true, Different, Decision::Wait),
             (Some(AlterMatching), Rebuild, true, AsBefore, Decision::Wait),
+            (
+                Some(AlterMatching),
+                Alter,
+                true,
+                SpareColumn,
+                Decision::Alter,
+            ),
+            (Some(Keep), Alter, true, SpareColumn, Decision::Adopt),
             (Some(Keep), Alter, true, AsBefore, Decision::Wait),
             (Some(Keep), AlterAndSync, false, Sufficient, Decision::Stop),
             (None, Alter, true, Sufficient, Decision::Stop),

@@ -160,8 +160,10 @@ impl Resolver<'_> {
                 return Ok(Resolution::Wait(Box::new(alteration)));
             }
             Decision::Stop => {
-                let helps = situation.target != TargetState::Sufficient
-                    && self.may_adopt(&table, situation.can_sync);
+                let helps = !matches!(
+                    situation.target,
+                    TargetState::Sufficient | TargetState::SpareColumn
+                ) && self.may_adopt(&table, situation.can_sync);
                 let why =
                     reason.map_or("the target's table lacks this change".to_owned(), |it| it.1);
                 return Ok(Resolution::Stop(
