@@ -29,12 +29,20 @@ impl KnownBug {
     }
 }
 
-pub const KNOWN_BUGS: &[KnownBug] = &[KnownBug {
-    summary: "a rebuilt SQLite table loses its constraint names, and its types are respelled",
-    trigger: "from-sqlite same-engine rename-rule|mask-rule",
-    example: "sqlite sqlite copy rename-rule mask-rule",
-    symptoms: "definitions",
-}];
+pub const KNOWN_BUGS: &[KnownBug] = &[
+    KnownBug {
+        summary: "a rebuilt SQLite table loses its constraint names, and its types are respelled",
+        trigger: "from-sqlite same-engine rename-rule|mask-rule",
+        example: "sqlite sqlite copy rename-rule mask-rule",
+        symptoms: "definitions",
+    },
+    KnownBug {
+        summary: "`verify -f FILE -t TABLE` refuses the file's rules for the other tables",
+        trigger: "copy counters row-filter|rename-rule|mask-rule",
+        example: "mariadb postgres copy row-filter counters",
+        symptoms: "rows",
+    },
+];
 
 /// The bugs that the behavior oracle has found. Each example is the outline of a schema, and each
 /// symptom a class of probes. A trigger that names a class avoids only those probes, and any other

@@ -76,7 +76,7 @@ pub const EXTRA_SETUPS: &[(Setup, u64, &str)] = &[
     (Setup::SharedSequence, 35, "from-postgres|from-mariadb same-engine !append !truncate"),
     (Setup::JsonDocuments, 25, ""),
     (Setup::WriteAfterRestore, 60, "restore|backup !cutover"),
-    (Setup::MaskedKey, 60, "mask-rule|restore !backup|restore !from-sqlite|!to-sqlite !append !truncate !cutover !adopt"),
+    (Setup::MaskedKey, 60, "mask-rule|restore !large-objects !backup|restore !from-sqlite|!to-sqlite !append !truncate !cutover !adopt"),
     (Setup::RestoreBeside, 50, "restore from-postgres same-engine !stock-source !standby-source"),
     (Setup::DefinerFunction, 50, "superuser from-postgres same-engine !cutover"),
     (Setup::ScheduledEvent, 50, "copy|restore superuser from-mariadb to-mariadb"),

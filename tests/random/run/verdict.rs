@@ -321,6 +321,7 @@ impl Run<'_> {
             source.exec(&[remove]).await;
         }
         self.align_definitions().await;
+        self.pass_explicit_keys().await;
         if self.story.has(Setup::RenameRule) {
             source
                 .exec(&["ALTER TABLE orders RENAME COLUMN note TO remark"])
@@ -379,6 +380,22 @@ impl Run<'_> {
         if story.has(Setup::DeferredTable) && !story.has(Setup::KeepEngine) {
             let engine = application_model::basket_engine(story);
             target.exec(&[format!("ALTER TABLE basket {engine}")]).await;
+        }
+    }
+
+    /// Moves the source's identity sequences past the explicit keys of random transactions, as Sterna
+    /// does on the target.
+    async fn pass_explicit_keys(&self) {
+        const ADVANCE: &str = "DO $$ DECLARE c record; BEGIN \
+            FOR c IN SELECT attrelid::regclass AS t, pg_get_serial_sequence(attrelid::regclass::text, 'n') AS s \
+            FROM pg_attribute JOIN pg_class ON oid = attrelid \
+            WHERE attname = 'n' AND attidentity <> '' AND NOT relispartition LOOP \
+            EXECUTE format('SELECT setval(%L, max(n)) FROM %s HAVING max(n) > \
+            (SELECT last_value - (NOT is_called)::int FROM %s)', c.s, c.t, c.s); \
+            END LOOP; END $$";
+        let story = self.story;
+        if story.has(Setup::RandomTables) && [story.from, story.to] == [Kind::Postgres; 2] {
+            self.sites.database(Side::Source).exec(&[ADVANCE]).await;
         }
     }
 
