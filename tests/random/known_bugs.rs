@@ -42,6 +42,12 @@ pub const KNOWN_BUGS: &[KnownBug] = &[
         example: "mariadb postgres copy row-filter counters",
         symptoms: "rows",
     },
+    KnownBug {
+        summary: "a restore into another schema of the source's database cannot name an extension's type",
+        trigger: "restore-beside extension-operators",
+        example: "postgres postgres restore restore-beside extension-operators",
+        symptoms: "ST3003 dead end",
+    },
 ];
 
 /// The bugs that the behavior oracle has found. Each example is the outline of a schema, and each
