@@ -215,23 +215,23 @@ mod tests {
             {"column": "\0[\"unchecked\",\"key\"]", "problems": [{"count": 0, "examples": []}]},
             {"column": "price", "problems": []},
         ]);
-        let job = migrated(
-            &json!({
-                "cutover": {"switch": {"unrelated_tables": entries}},
-                "verdicts": [{"problems": problems}],
-            }),
-            &json!([]),
-        );
-        let unrelated: UnrelatedObjects = decoded(&job["cutover"]["switch"]["unrelated"]);
+        let migration = json!({"cutover": {"switch": {"unrelated_tables": entries}}});
+        let job = migrated(&migration, &json!([]));
+        let attempt = &job["kind"]["migration"]["attempt"];
+        let unrelated: UnrelatedObjects = decoded(&attempt["switch"]["unrelated"]);
         assert_eq!([unrelated.databases, unrelated.tables], [["crm"], ["log"]]);
         assert_eq!(unrelated.columns[0].name, "c");
         assert_eq!(unrelated.retained_tables[0].rows.sum, 255);
-        let violations: Vec<ViolatingRows> = decoded(&job["verdicts"][0]["violations"]);
+        let assessment =
+            json!({"spec": {"purpose": "assess"}, "verdicts": [{"problems": problems}]});
+        let job = migrated(&assessment, &json!([]));
+        let verdict = &job["kind"]["assessment"]["verdicts"][0];
+        let violations: Vec<ViolatingRows> = decoded(&verdict["violations"]);
         assert_eq!(
             (violations[0].violation, violations[0].count),
             (Violation::Check, 3)
         );
         assert_eq!(violations[1], ViolatingRows::unchecked("key".into()));
-        assert_eq!(job["verdicts"][0]["problems"].as_array().unwrap().len(), 1);
+        assert_eq!(verdict["problems"].as_array().unwrap().len(), 1);
     }
 }
