@@ -163,6 +163,10 @@ async fn flows_during_an_alteration(from: Engine, to: Engine) {
             warning.starts_with("altering") && warning.contains("memo")
         })
         .await;
+    // A lock timeout of the `ALTER` does not interrupt the other tables.
+    fixture.until_logged("attempt=2").await;
+    let log = fixture.cluster.workers[0].err();
+    assert!(!log.contains("resuming from the checkpoint"), "{log}");
     restart_worker(&mut fixture, "w2", "").await;
     let changes = [
         "UPDATE memo SET note = 3",

@@ -110,6 +110,11 @@ impl TableEditor<'_, '_> {
         }
     }
 
+    /// Replaces the session that a transient error has closed.
+    pub(crate) async fn reconnect(&mut self, ctx: &TaskContext) -> Result<()> {
+        self.session.reconnect(ctx).await
+    }
+
     /// Returns the statements that [`Self::alter_tables`] would run. An error closes the session.
     pub(crate) async fn alteration_sql(
         &mut self,

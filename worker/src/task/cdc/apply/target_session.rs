@@ -75,9 +75,11 @@ impl<'a> ApplySession<'a> {
         table.is_some_and(|table| self.plan.log_gap(&table.plan).is_some())
     }
 
-    /// Replaces the connection after an error. Fails if the task has lost the fence.
+    /// Replaces the connection after an error. Fails if the task has lost the fence. The task's own
+    /// bypass continues.
     pub(crate) async fn reconnect(&mut self, ctx: &TaskContext) -> Result<()> {
-        let (applier, _) = connect(ctx, 0, ApplierTables::Shared(Arc::clone(&self.plan))).await?;
+        let (applier, _) =
+            claim_lane(ctx, 0, ApplierTables::Shared(Arc::clone(&self.plan))).await?;
         self.applier = Arc::new(Mutex::new(applier));
         Ok(())
     }
@@ -175,7 +177,20 @@ fn apply_work(ctx: &TaskContext, lane: u32) -> Result<ApplierRequest> {
     })
 }
 
+/// Takes the fence of `lane`. With the CDC fence, it also ends the bypass of any earlier task.
 pub(super) async fn connect(
+    ctx: &TaskContext,
+    lane: u32,
+    tables: ApplierTables,
+) -> Result<(Box<dyn TargetApplier>, StoredCheckpoints)> {
+    let (applier, stored) = claim_lane(ctx, lane, tables).await?;
+    if lane == 0 && spool::is_open(stored.lanes.get(&SPOOL_HEAD_LANE))? {
+        lane_session(ctx, BYPASS_LANE).await?.begin().await?;
+    }
+    Ok((applier, stored))
+}
+
+async fn claim_lane(
     ctx: &TaskContext,
     lane: u32,
     tables: ApplierTables,
@@ -192,9 +207,6 @@ pub(super) async fn connect(
         applier.restrict(no, predicate);
     }
     let stored = applier.begin().await?;
-    if lane == 0 && spool::is_open(stored.lanes.get(&SPOOL_HEAD_LANE))? {
-        lane_session(ctx, BYPASS_LANE).await?.begin().await?;
-    }
     Ok((applier, stored))
 }
 

@@ -2,14 +2,17 @@
 
 use std::collections::BTreeMap;
 use std::pin::pin;
+use std::time::Duration;
 
+use common::base::error_code::{Code, ErrorClass};
 use common::base::id::TableNo;
+use common::base::{limits, retry};
 use common::cdc::CdcWarning;
 use common::protocol::task::CdcStopPoint;
 use connector_base::api::change_stream_and_applier::SKIP_ALL_CHANGES;
 use connector_base::shared::preflight::check_result_builders::format_name_list;
 use connector_base::{Error, Result};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::alteration::Intent;
 use crate::task::cdc::spool::bypass::BypassRequest;
@@ -49,7 +52,7 @@ impl CdcTask<'_> {
         // Only the holder of the CDC fence may open the spool, and its session is about to be busy.
         let has_opened = buffer.table_editor().set_spool_open(true).await?;
         let (failures, has_spooled) = {
-            let mut altering = pin!(self.alter_tables(buffer, intent, is_repeated));
+            let mut altering = pin!(self.alter_despite_locks(buffer, intent, is_repeated));
             if let Ok(failures) = timeout(*BYPASS_DELAY, &mut altering).await {
                 (failures, false)
             } else {
@@ -71,6 +74,33 @@ impl CdcTask<'_> {
             buffer.table_editor().set_spool_open(false).await?;
         }
         failures
+    }
+
+    /// Repeats an alteration that has timed out on a lock. The task's own retry would stop the bypass.
+    async fn alter_despite_locks(
+        &self,
+        buffer: &mut ApplyBuffer<'_>,
+        intent: &mut Intent,
+        is_repeated: bool,
+    ) -> Result<BTreeMap<TableNo, Error>> {
+        let (wait_limit, mut attempt) = (Duration::from_millis(limits::FOLLOW_STALL_MS), 0);
+        loop {
+            let altering = self.alter_tables(buffer, intent, is_repeated || attempt > 0);
+            let error = match altering.await {
+                Err(error)
+                    if error.class == ErrorClass::Transient
+                        && error.failure.code == Code::TargetRejected
+                        && self.last_progress.elapsed() <= wait_limit =>
+                {
+                    error
+                }
+                ended => return ended,
+            };
+            attempt += 1;
+            tracing::warn!(lease = %self.ctx.lease, attempt, %error, "repeating the alteration");
+            sleep(Duration::from_millis(retry::backoff_ms(attempt, 0))).await;
+            buffer.table_editor().reconnect(self.ctx).await?;
+        }
     }
 
     /// Returns the definitions with which the task will read the source once it has carried out `intent`.
