@@ -340,6 +340,55 @@ async fn an_applications_table_is_migrated_in_either_order() {
     assert_eq!(rows, ["(1,t,1,7)", "(2,f,2,2)"]);
 }
 
+/// Each of these tables could hold the new rows without being altered.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_applications_table_follows_where_it_had_the_sources_definition() {
+    let schema = |default: u32| {
+        format!(
+            "CREATE TABLE dropped (id int PRIMARY KEY, n int)
+         CREATE TABLE required (id int PRIMARY KEY, n int)
+         CREATE TABLE defaulted (id int PRIMARY KEY, n int DEFAULT 1)
+         CREATE TABLE own (id int PRIMARY KEY, n int DEFAULT {default})"
+        )
+    };
+    for (kind, required) in [
+        (Kind::Postgres, "ALTER n SET"),
+        (Kind::Mariadb, "MODIFY n int"),
+    ] {
+        let deployment = Deployment::start(
+            [kind; 2],
+            [&schema(1), &schema(5)],
+            &["--target-mode=truncate"],
+        )
+        .await;
+        let Deployment { source, target, .. } = &deployment;
+        let script = format!(
+            "ALTER TABLE dropped DROP n
+             ALTER TABLE required {required} NOT NULL
+             ALTER TABLE defaulted ALTER n SET DEFAULT 2
+             ALTER TABLE own ALTER n SET DEFAULT 2
+             INSERT INTO dropped VALUES (1)"
+        );
+        run(source, &script).await;
+        deployment.complete(0).await;
+        let schema = if kind == Kind::Postgres {
+            "current_schema()"
+        } else {
+            "database()"
+        };
+        let sql = format!(
+            "SELECT concat_ws(' ', table_name, is_nullable, column_default) FROM information_schema.columns \
+             WHERE column_name = 'n' AND table_schema = {schema} ORDER BY table_name"
+        );
+        let columns = query_strings(target, &sql).await;
+        assert_eq!(
+            columns,
+            ["defaulted YES 2", "own YES 5", "required NO"],
+            "{kind:?}"
+        );
+    }
+}
+
 /// The second change arrives between the first one's alteration and its sync.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_table_that_is_altered_again_before_its_sync_is_not_replaced() {

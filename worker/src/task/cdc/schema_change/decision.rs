@@ -23,9 +23,9 @@ pub(super) enum TargetState {
     Migrated,
     /// The table holds the new rows as it did the old ones.
     Sufficient,
-    /// Like `Sufficient`, but the table still has a column that the source has dropped, with the
-    /// source's old definition.
-    SpareColumn,
+    /// Both `Sufficient` and `AsBefore`, for a change of columns: the target would keep a dropped column,
+    /// an old default or a missing `NOT NULL` unless it is altered.
+    SufficientAsBefore,
     /// The affected columns have the source's old definition.
     AsBefore,
     Different,
@@ -82,15 +82,17 @@ pub(super) fn decide(situation: Situation) -> Decision {
         (Some(Policy::Rebuild), _) => Decision::Rebuild,
         // Without a sync, the table is unverified until its rows are compared.
         (_, TargetState::Migrated) => Decision::Adopt,
-        (Some(Policy::AlterMatching), TargetState::AsBefore | TargetState::SpareColumn)
+        (Some(Policy::AlterMatching), TargetState::AsBefore | TargetState::SufficientAsBefore)
             if can_alter =>
         {
             Decision::Alter
         }
-        (_, TargetState::Sufficient | TargetState::SpareColumn) if keeps_rows || can_sync => {
+        (_, TargetState::Sufficient | TargetState::SufficientAsBefore)
+            if keeps_rows || can_sync =>
+        {
             Decision::Adopt
         }
-        (_, TargetState::Sufficient | TargetState::SpareColumn) => Decision::Stop,
+        (_, TargetState::Sufficient | TargetState::SufficientAsBefore) => Decision::Stop,
         _ => Decision::Wait,
     };
     let halts = matches!(decision, Decision::Wait | Decision::Stop);
@@ -109,7 +111,7 @@ mod tests {
     fn only_the_jobs_own_tables_are_rebuilt() {
         use ChangeAction::{Alter, AlterAndSync, Rebuild};
         use DefinitionPolicy::{AlterMatching, Keep, Rebuild as Own};
-        use TargetState::{AsBefore, Different, Migrated, SpareColumn, Sufficient};
+        use TargetState::{AsBefore, Different, Migrated, Sufficient, SufficientAsBefore};
         for (policy, action, can_sync, target, expected) in [
             (Some(Own), AlterAndSync, true, AsBefore, Decision::Alter),
             (Some(Own), AlterAndSync, false, AsBefore, Decision::Rebuild),
@@ -120,10 +122,10 @@ mod tests {
                 Some(AlterMatching),
                 Alter,
                 true,
-                SpareColumn,
+                SufficientAsBefore,
                 Decision::Alter,
             ),
-            (Some(Keep), Alter, true, SpareColumn, Decision::Adopt),
+            (Some(Keep), Alter, true, SufficientAsBefore, Decision::Adopt),
             (Some(Keep), Alter, true, AsBefore, Decision::Wait),
             (Some(Keep), AlterAndSync, false, Sufficient, Decision::Stop),
             (None, Alter, true, Sufficient, Decision::Stop),

@@ -162,7 +162,7 @@ impl Resolver<'_> {
             Decision::Stop => {
                 let helps = !matches!(
                     situation.target,
-                    TargetState::Sufficient | TargetState::SpareColumn
+                    TargetState::Sufficient | TargetState::SufficientAsBefore
                 ) && self.may_adopt(&table, situation.can_sync);
                 let why =
                     reason.map_or("the target's table lacks this change".to_owned(), |it| it.1);

@@ -29,6 +29,7 @@ pub(crate) fn target_state(
         has_own_types: !is_same_dialect(plan),
     };
     let is_renamed = before.place() != change.after.target.place();
+    let changes_columns = change.target.has(|change| change.column().is_some());
     let old = stored.find(table.before);
     // Beside the old table, one with the new name is not the job's.
     let new = stored
@@ -41,7 +42,9 @@ pub(crate) fn target_state(
         (_, Some(new)) if fit.holds(new) && (is_renamed || !fit.holds(before)) => {
             TargetState::Migrated
         }
-        (_, Some(new)) if fit.holds(new) && fit.has_spare_column(new) => TargetState::SpareColumn,
+        (_, Some(new)) if fit.holds(new) && changes_columns && fit.is_as_before(new) => {
+            TargetState::SufficientAsBefore
+        }
         (_, Some(new)) if fit.holds(new) => TargetState::Sufficient,
         (Some(old), _) if fit.is_as_before(old) => TargetState::AsBefore,
         _ => TargetState::Different,
@@ -152,17 +155,6 @@ impl Fit<'_> {
                     .contains(change),
                 _ => true,
             })
-    }
-
-    fn has_spare_column(&self, actual: &TableSchema) -> bool {
-        let is_spare = |change: &TableChange| match change {
-            TableChange::DropColumn(name) => {
-                find_column(actual, name).is_some()
-                    && find_column(&self.change.after.target, name).is_none()
-            }
-            _ => false,
-        };
-        self.change.target.has(is_spare) && self.is_as_before(actual)
     }
 
     /// Returns whether the columns that the change redefines have their planned definitions.
