@@ -89,3 +89,22 @@ impl BypassProgress {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_table_has_the_transactions_up_to_the_position_at_which_it_left() {
+        let (flowing, waiting) = (TableNo(0), TableNo(1));
+        let mut progress = BypassProgress::default();
+        progress.position.order = LogOrder(0, 10);
+        progress.hold_back(BTreeSet::from([waiting]), &[]);
+        progress.position.order = LogOrder(0, 20);
+        progress.hold_back(BTreeSet::from([waiting]), &[]);
+        let applied =
+            |table| [10, 11, 20, 21].map(|at| progress.has_applied(table, LogOrder(0, at)));
+        assert_eq!(applied(flowing), [true, true, true, false]);
+        assert_eq!(applied(waiting), [true, false, false, false]);
+    }
+}
