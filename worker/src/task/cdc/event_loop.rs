@@ -84,12 +84,9 @@ impl CdcTask<'_> {
             match pause {
                 Some(pause) => return Ok(pause),
                 None if finished => return Ok(StreamExit::Finished),
-                None if caught_up
-                    && self.is_schema_poll_due(idle)
-                    && !self.delay_locked_poll().await? =>
-                {
+                None if caught_up && self.is_schema_poll_due(idle) => {
                     self.finish_commit(buffer, reading).await?;
-                    if Box::pin(self.poll_schema(buffer)).await? {
+                    if Box::pin(self.poll_unlocked_schema(buffer)).await? {
                         return Ok(StreamExit::Reopen);
                     }
                     if self.must_report_tables(buffer) {

@@ -97,7 +97,7 @@ struct CdcTask<'a> {
     ignored_tables: BTreeSet<String>,
     /// The time at which the source's catalog is polled again, or `None` before the first poll.
     next_schema_poll: Option<Instant>,
-    /// See [`CdcTask::delay_locked_poll`].
+    /// The time at which a poll that found a table locked is tried again.
     poll_not_before: Instant,
     /// Whether the checkpoint must never move past the stop position.
     stop_exactly: bool,

@@ -2,6 +2,7 @@
 //! of defaults, indexes and constraints.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use common::cdc::{DriftMode, refresh_planned_objects};
@@ -10,10 +11,11 @@ use common::plan::Plan;
 use common::plan::objects::changed_objects;
 use common::protocol::task::CdcStopPoint;
 use connector_base::{Inspection, Result};
-use tokio::time::Instant;
+use futures::future::BoxFuture;
+use tokio::time::{Instant, timeout};
 
 use super::reconcile::Progress;
-use super::trace::Trigger;
+use super::trace::{Observed, Trigger};
 use crate::task::cdc::{ApplyBuffer, CdcTask};
 use crate::task::inspect::schema_drift;
 use crate::task::schema::replicate_drop_table::unlink_old_copies;
@@ -25,7 +27,27 @@ use crate::task::verify::schema_check;
 /// unless that would take more than one part in [`POLL_DURATION_FACTOR`] of its time.
 const REVERSE_POLL_MIN: Duration = Duration::from_secs(5);
 const POLL_DURATION_FACTOR: u32 = 50;
-const LOCKED_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Interval at which a running or postponed poll checks whether the source has locked a table.
+const LOCK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+enum PolledCatalog {
+    /// With the changes of the job's tables, which the task applies.
+    Traced(Box<Observed>),
+    Listed(Box<Inspection>),
+}
+
+/// Runs `reading`, but returns `None` if the catalog is locked at the start or becomes so meanwhile.
+async fn unless_locked<'a, T>(
+    mut is_locked: impl FnMut() -> BoxFuture<'a, Result<bool>>,
+    mut reading: BoxFuture<'_, Result<T>>,
+) -> Result<Option<T>> {
+    while !is_locked().await? {
+        if let Ok(read) = timeout(LOCK_CHECK_INTERVAL, &mut reading).await {
+            return read.map(Some);
+        }
+    }
+    Ok(None)
+}
 
 impl CdcTask<'_> {
     /// Returns whether the source's schema must be polled before the change stream is opened.
@@ -47,7 +69,7 @@ impl CdcTask<'_> {
         let is_due = self.next_schema_poll.is_none_or(|due_at| {
             idle && spec.drift == DriftMode::Apply && due_at <= Instant::now()
         });
-        let reads_source = self.spool_end.is_none();
+        let reads_source = self.spool_end.is_none() && self.poll_not_before <= Instant::now();
         is_due && reads_source && self.to == CdcStopPoint::Open && self.accepts_new_tables()
     }
 
@@ -57,31 +79,60 @@ impl CdcTask<'_> {
         spec.reload.is_none() && !spec.has_fixed_tables()
     }
 
-    /// Delays a poll that would hold up all tables until the source has altered one. Returns whether it
-    /// did.
-    pub(crate) async fn delay_locked_poll(&mut self) -> Result<bool> {
-        let tracer = self.source.change_log()?.schema_tracing();
-        if self.poll_not_before <= Instant::now() && tracer.is_catalog_locked().await? {
-            self.poll_not_before = Instant::now() + LOCKED_RETRY_DELAY;
-        }
-        Ok(self.poll_not_before > Instant::now())
+    /// Polls the catalog between two batches, unless that would hold up all tables until the source has
+    /// altered one. Returns whether the buffer must be reopened.
+    pub(crate) async fn poll_unlocked_schema(
+        &mut self,
+        buffer: &mut ApplyBuffer<'_>,
+    ) -> Result<bool> {
+        let (source, started) = (Arc::clone(&self.source), Instant::now());
+        let reading = Box::pin(self.read_for_poll(buffer));
+        let tracer = source.change_log()?.schema_tracing();
+        let Some(read) = unless_locked(|| tracer.is_catalog_locked(), reading).await? else {
+            self.poll_not_before = Instant::now() + LOCK_CHECK_INTERVAL;
+            return Ok(false);
+        };
+        self.finish_poll(buffer, read, started).await
     }
 
     /// Polls the catalog. Returns whether the buffer must be reopened, after which the task polls again.
     pub(crate) async fn poll_schema(&mut self, buffer: &mut ApplyBuffer<'_>) -> Result<bool> {
-        let (ctx, cuts_over) = (self.ctx, self.to == CdcStopPoint::BeforeCutover);
         let started = Instant::now();
-        let (mut catalog, mut renamed) = (None, BTreeSet::new());
+        let read = Box::pin(self.read_for_poll(buffer)).await?;
+        self.finish_poll(buffer, read, started).await
+    }
+
+    /// Changes nothing, so that the caller may abandon the read.
+    async fn read_for_poll(&mut self, buffer: &mut ApplyBuffer<'_>) -> Result<PolledCatalog> {
+        let (ctx, cuts_over) = (self.ctx, self.to == CdcStopPoint::BeforeCutover);
         if self.applies_drift() || (cuts_over && manages_target_keys(ctx.plan()?, &ctx.job.spec)) {
-            let (progress, observed) = Box::pin(self.reconcile(buffer, Trigger::Poll)).await?;
-            if progress != Progress::Unchanged {
-                return Ok(true);
-            }
-            (catalog, renamed) = (observed.catalog, observed.new_names);
+            let observed = Box::pin(self.observe(buffer, Trigger::Poll)).await?;
+            Ok(PolledCatalog::Traced(Box::new(observed)))
+        } else {
+            Ok(PolledCatalog::Listed(Box::new(
+                self.inspect_source().await?,
+            )))
         }
-        let seen = match catalog {
-            Some(seen) => seen,
-            None => self.inspect_source().await?,
+    }
+
+    async fn finish_poll(
+        &mut self,
+        buffer: &mut ApplyBuffer<'_>,
+        read: PolledCatalog,
+        started: Instant,
+    ) -> Result<bool> {
+        let (ctx, cuts_over) = (self.ctx, self.to == CdcStopPoint::BeforeCutover);
+        let (seen, renamed) = match read {
+            PolledCatalog::Traced(observed) => {
+                let reconciling = self.reconcile_observed(buffer, Trigger::Poll, *observed, None);
+                let (progress, observed) = Box::pin(reconciling).await?;
+                if progress != Progress::Unchanged {
+                    return Ok(true);
+                }
+                let catalog = observed.catalog.expect("a poll reads the catalog");
+                (catalog, observed.new_names)
+            }
+            PolledCatalog::Listed(catalog) => (*catalog, BTreeSet::new()),
         };
         let reused = Box::pin(retained_tables::find_changed(ctx, &seen.tables, cuts_over)).await?;
         let mut interval = *crate::timers::SCHEMA_POLL;
@@ -124,5 +175,27 @@ impl CdcTask<'_> {
                 changed_objects(plan, &ctx.job.spec, &seen.tables, &seen.objects);
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    /// Runs a read of `duration` while the checks for locks give the `answers`.
+    async fn read(duration: Duration, answers: &[bool]) -> Option<()> {
+        let mut answers = answers.iter().copied();
+        let is_locked = || std::future::ready(Ok(answers.next().expect("an answer"))).boxed();
+        let reading = tokio::time::sleep(duration).map(Ok).boxed();
+        unless_locked(is_locked, reading).await.expect("no error")
+    }
+
+    #[tokio::test]
+    async fn a_lock_that_is_taken_during_the_read_postpones_the_poll() {
+        assert_eq!(read(Duration::ZERO, &[false]).await, Some(()));
+        assert_eq!(read(Duration::ZERO, &[true]).await, None);
+        assert_eq!(read(LOCK_CHECK_INTERVAL * 20, &[false, true]).await, None);
     }
 }

@@ -57,8 +57,18 @@ impl CdcTask<'_> {
         let is_blocked =
             matches!(trigger, Trigger::Event(it) if it.tables.iter().any(|no| trigger.blocks(*no)));
         let reading = Box::pin(read_target_if(self.ctx, is_blocked));
-        let (mut observed, stored) =
-            try_join(Box::pin(self.observe(buffer, trigger)), reading).await?;
+        let (observed, stored) = try_join(Box::pin(self.observe(buffer, trigger)), reading).await?;
+        Box::pin(self.reconcile_observed(buffer, trigger, observed, stored)).await
+    }
+
+    /// Continues [`Self::reconcile`] once the source's catalog, and possibly the target's, has been read.
+    pub(super) async fn reconcile_observed(
+        &mut self,
+        buffer: &mut ApplyBuffer<'_>,
+        trigger: Trigger<'_>,
+        mut observed: Observed,
+        stored: Option<TargetTables>,
+    ) -> Result<(Progress, Observed)> {
         let widened = with_altered_relatives(trigger, buffer.job_plan(), &observed.trace)
             .filter(|_| !self.applies_drift());
         let trigger = widened.as_ref().map_or(trigger, Trigger::Event);
