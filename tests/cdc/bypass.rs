@@ -165,8 +165,16 @@ async fn flows_during_an_alteration(from: Engine, to: Engine) {
         .await;
     // A lock timeout of the `ALTER` does not interrupt the other tables.
     fixture.until_logged("attempt=2").await;
-    let log = fixture.cluster.workers[0].err();
-    assert!(!log.contains("resuming from the checkpoint"), "{log}");
+    // Neither does a query that queues behind the `ALTER`, which then yields.
+    let log = until("a yield", secs(60), || async {
+        count(&fixture.target, "memo").await;
+        let log = fixture.cluster.workers[0].err();
+        (log.contains("keep using a table") || log.contains("yielding a lock")).then_some(log)
+    })
+    .await;
+    for interruption in ["resuming from the checkpoint", "yielding a lock"] {
+        assert!(!log.contains(interruption), "{log}");
+    }
     restart_worker(&mut fixture, "w2", "").await;
     let changes = [
         "UPDATE memo SET note = 3",

@@ -30,6 +30,8 @@ const PAUSE_AFTER_WAIT: Duration = Duration::from_secs(3);
 /// Number of yields without progress after which each further one is a failed attempt.
 const STALLED_YIELDS_MAX: u32 = 30;
 const REMEMBERED_FOR: Duration = Duration::from_secs(24 * 3_600);
+/// The blocker that the status shows after a yield.
+pub(crate) const YIELDED_TO: &str = "another session, to which the job has yielded a lock";
 
 /// A work unit, or `None` for the job's successive snapshots.
 type YieldKey = (JobId, Option<WorkUnit>);
@@ -232,9 +234,8 @@ fn report_contended_table(table: String) -> UnitExit {
 }
 
 async fn pause(ctx: &TaskContext, was_waiting: bool) {
-    let blocker = "another session, to which the job has yielded a lock";
     if ctx.meter.progress(ctx.lease).waits_for.is_none() {
-        ctx.meter.set_blocker(Some(blocker.to_owned()));
+        ctx.meter.set_blocker(Some(YIELDED_TO.to_owned()));
     }
     let pause = if was_waiting { PAUSE_AFTER_WAIT } else { PAUSE };
     let _ = timeout(pause, wait_for_stop(&mut ctx.signal.clone())).await;

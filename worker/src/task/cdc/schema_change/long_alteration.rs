@@ -2,23 +2,29 @@
 
 use std::collections::BTreeMap;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use common::base::error_code::{Code, ErrorClass};
 use common::base::id::TableNo;
-use common::base::{limits, retry};
+use common::base::retry;
 use common::cdc::CdcWarning;
 use common::protocol::task::CdcStopPoint;
 use connector_base::api::change_stream_and_applier::SKIP_ALL_CHANGES;
+use connector_base::shared::lock_yield::LockOwner;
 use connector_base::shared::preflight::check_result_builders::format_name_list;
 use connector_base::{Error, Result};
 use tokio::time::{sleep, timeout};
 
 use super::alteration::Intent;
+use crate::runtime::lock_yields::YIELDED_TO;
 use crate::task::cdc::spool::bypass::BypassRequest;
 use crate::task::cdc::spool::{self, SpoolSchema};
 use crate::task::cdc::{ApplyBuffer, CdcTask};
 use crate::timers::BYPASS_DELAY;
+
+/// The time after which an alteration that cannot get its lock fails the task. It outlasts most dumps.
+const LOCK_WAIT_MAX: Duration = Duration::from_secs(3_600);
 
 impl CdcTask<'_> {
     /// Returns the request for a bypass, unless the task has none. The tables of a task that follows
@@ -76,30 +82,47 @@ impl CdcTask<'_> {
         failures
     }
 
-    /// Repeats an alteration that has timed out on a lock. The task's own retry would stop the bypass.
+    /// Repeats an alteration that has timed out on a lock, or has yielded one to another session. If the
+    /// task itself were to retry or yield, the bypass would stop.
     async fn alter_despite_locks(
         &self,
         buffer: &mut ApplyBuffer<'_>,
         intent: &mut Intent,
         is_repeated: bool,
     ) -> Result<BTreeMap<TableNo, Error>> {
-        let (wait_limit, mut attempt) = (Duration::from_millis(limits::FOLLOW_STALL_MS), 0);
+        let (ctx, mut attempt) = (self.ctx, 0_u16);
         loop {
-            let altering = self.alter_tables(buffer, intent, is_repeated || attempt > 0);
-            let error = match altering.await {
+            let owner = Arc::new(LockOwner::default());
+            let altering = Arc::clone(&owner).scope(async {
+                if attempt > 0 {
+                    buffer.table_editor().reconnect(ctx).await?;
+                }
+                self.alter_tables(buffer, intent, is_repeated || attempt > 0)
+                    .await
+            });
+            let mut result = Box::pin(altering).await;
+            // The alteration may have taken its interrupted statement for a rejection.
+            if owner.yielded().is_some() {
+                ctx.meter.set_blocker(Some(YIELDED_TO.to_owned()));
+                let what = "other sessions on the target keep using a table that CDC must alter";
+                result = Err(Error::transient(Code::TargetRejected, what));
+            }
+            let error = match result {
                 Err(error)
                     if error.class == ErrorClass::Transient
                         && error.failure.code == Code::TargetRejected
-                        && self.last_progress.elapsed() <= wait_limit =>
+                        && self.last_progress.elapsed() <= LOCK_WAIT_MAX =>
                 {
                     error
                 }
-                ended => return ended,
+                ended => {
+                    ctx.meter.set_blocker(None);
+                    return ended;
+                }
             };
-            attempt += 1;
-            tracing::warn!(lease = %self.ctx.lease, attempt, %error, "repeating the alteration");
+            attempt = attempt.saturating_add(1);
+            tracing::warn!(lease = %ctx.lease, attempt, %error, "repeating the alteration");
             sleep(Duration::from_millis(retry::backoff_ms(attempt, 0))).await;
-            buffer.table_editor().reconnect(self.ctx).await?;
         }
     }
 
