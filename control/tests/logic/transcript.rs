@@ -5,6 +5,7 @@
 use common::base::error_code::{Code, ErrorClass, Failure};
 use common::base::id::{PartitionNo, TableNo, TaskNo, WorkerId};
 use common::cdc::{DriftMode, FollowMode};
+use common::cutover::Side;
 use common::protocol::lease::WorkUnit;
 use common::protocol::messages::WorkOrder;
 use common::protocol::task::{TargetRangeScan, TaskKind, TaskResult};
@@ -13,7 +14,9 @@ use common::spec::job::JobPurpose;
 use common::verify::VerifyOptions;
 use control::scheduling::directives::worker_directives;
 use control::scheduling::failure_detector::WorkerHealth;
-use control::state::{Command, EventKind, Intent, PartitionStage, Phase, State, TaskStage};
+use control::state::{
+    Command, EventKind, Intent, PartitionStage, Phase, State, SwitchRequest, TaskStage,
+};
 
 use crate::support::cluster_model::{self, ClusterModel, JOB, format_command};
 
@@ -94,6 +97,23 @@ fn an_archive_has_no_tasks_for_keys_and_indexes() {
     ];
     assert_eq!((job.phase(), &tasks[..]), (Phase::Completed, &needed[..]));
     assert!(job.totals.iter().all(|table| table.indexed));
+}
+
+#[test]
+fn a_backup_refuses_a_cutover() {
+    let mut model = ClusterModel::new(true);
+    model.configure = |spec| spec.target.url = "file:///backups".to_owned();
+    model.submit("backup").expect("submitted");
+    model.add_worker("a", 4);
+    run_to_end(&mut model, |_, _| {});
+    let request = SwitchRequest {
+        job: JOB,
+        to: Side::Target,
+        dry_run: false,
+        without_reverse: false,
+    };
+    let refusal = format!("{:?}", model.apply(Command::Switch(request)));
+    assert!(refusal.contains("only a migration"), "{refusal}");
 }
 
 /// Ranges chosen by the target have no individual expected digest. Only their sum can be compared.
