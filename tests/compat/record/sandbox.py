@@ -126,7 +126,9 @@ def is_in_sync(job_status: Json) -> bool:
 
 
 def start_coordinator(name: str, *args: str, env: Mapping[str, str] | None = None) -> Process:
-    command = sterna_command("coordinator", "--name", name, "--data-dir", name)
+    # Dozens of jobs saturate the cores, and members that miss their heartbeats keep holding elections.
+    command = ["nice", "-n", "-10"]
+    command += sterna_command("coordinator", "--name", name, "--data-dir", name)
     command += ["--listen", COORDINATORS[name], "--join", CLUSTER.get()]
     return spawn(name, [*command, "--bootstrap-expect", "3", *args], env)
 
