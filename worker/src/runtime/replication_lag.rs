@@ -40,6 +40,9 @@ pub(crate) struct LagTracker {
     last_contact: u64,
     /// Milliseconds by which the source's clock is ahead of the local clock.
     clock_offset_ms: i64,
+    /// The time since which the task has been altering tables. A schema change may have no transaction
+    /// in the log, and samples of the log's end miss the few changes that follow it on a quiet source.
+    pub(crate) altering_since: Option<u64>,
 }
 
 impl LagTracker {
@@ -125,6 +128,11 @@ impl LagTracker {
     /// Returns the age of the oldest unapplied change in milliseconds, or `None` if it is not known
     /// yet.
     pub(crate) fn lag_ms(&self, now: u64) -> Option<u64> {
+        let altering_ms = now.saturating_sub(self.altering_since.unwrap_or(now));
+        Some(self.row_lag_ms(now)?.max(altering_ms))
+    }
+
+    fn row_lag_ms(&self, now: u64) -> Option<u64> {
         if let Some(pending) = self.oldest_unapplied {
             // Some change logs record the session's timestamp, which a client can set to a future
             // time.
@@ -192,6 +200,14 @@ mod tests {
         lag.record_applied(&mark(70, 1_900), 10_300);
         lag.record_idle(10_300);
         assert_eq!(lag.lag_ms(10_300), Some(0));
+    }
+
+    #[test]
+    fn an_alteration_counts_as_lag_on_a_quiet_source() {
+        let mut lag = synced_tracker();
+        lag.altering_since = Some(2_000);
+        lag.record_log_end(LogOrder(0, 50), 6_000);
+        assert_eq!(lag.lag_ms(7_000), Some(5_000));
     }
 
     #[test]

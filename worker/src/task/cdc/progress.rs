@@ -105,6 +105,12 @@ impl CdcProgressReporter {
         self.meter.update_cdc(|progress| progress.caught_up = true);
     }
 
+    /// Counts the time in which the target is being altered as lag.
+    pub(crate) fn set_altering(&self, is_altering: bool) {
+        self.meter
+            .update_lag(|lag, now| lag.altering_since = is_altering.then_some(now));
+    }
+
     pub(crate) fn set_warning(&self, warning: Option<String>) {
         self.meter
             .update_cdc(|progress| progress.warning = warning.map(CdcWarning::Retrying));

@@ -76,7 +76,10 @@ impl CdcTask<'_> {
                 .is_none_or(|it| it.stale_cause().is_some())
         });
         Box::pin(saved_access::record_renames(ctx, renames(&intent))).await?;
-        let failures = Box::pin(self.alter_with_bypass(buffer, &mut intent, is_repeated)).await?;
+        self.progress.set_altering(true);
+        let altered = Box::pin(self.alter_with_bypass(buffer, &mut intent, is_repeated)).await;
+        self.progress.set_altering(false);
+        let failures = altered?;
         fault_injection::point(Fault::FollowAfterApply).await?;
         Box::pin(self.block_moved_tables(&intent, &failures)).await?;
         for (no, error) in &failures {
