@@ -19,6 +19,7 @@ use common::protocol::messages::{
     Ack, Directive, UnitProgress, WorkOrder, WorkUnitOutcome, reconcile,
 };
 use common::protocol::observations::IndexProgress;
+use common::protocol::task::TaskKind;
 use connector_base::shared::commit_and_stop_signals::{UnitSignal, UnitStopReason, wait_for_stop};
 use futures::future::BoxFuture;
 use tokio::runtime::{Builder, Runtime};
@@ -31,13 +32,27 @@ use super::work_unit_context::{UnitExit, UnitInput, WorkerServices, exit_aborted
 
 /// The runtime for work units. It is separate from the leader session, so that seconds of
 /// computation on a large value cannot delay heartbeats and cost the worker its leases.
-static UNIT_RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
+static UNIT_RUNTIME: LazyLock<Runtime> = LazyLock::new(|| start_runtime("unit"));
+/// The runtime for the work units that read the change log. Among units that copy or compare rows, each of
+/// their statements would wait for a batch of every other unit.
+static CDC_RUNTIME: LazyLock<Runtime> = LazyLock::new(|| start_runtime("cdc"));
+
+fn start_runtime(name: &str) -> Runtime {
     let threads = Builder::new_multi_thread()
-        .thread_name("unit")
+        .thread_name(name)
         .enable_all()
         .build();
     threads.expect("cannot start the threads for work units")
-});
+}
+
+fn runtime_for(order: &WorkOrder) -> &'static Runtime {
+    match order {
+        WorkOrder::Run {
+            task: TaskKind::Follow { .. } | TaskKind::RetainLog(_) | TaskKind::Drain(_),
+        } => &CDC_RUNTIME,
+        _ => &UNIT_RUNTIME,
+    }
+}
 
 /// The function that runs one work unit. Tests replace it with a stub.
 pub(crate) type RunUnit = fn(UnitInput) -> BoxFuture<'static, UnitExit>;
@@ -173,6 +188,7 @@ impl UnitRunner {
         if !refused {
             tracing::debug!(%lease, work = ?unit.kind, "work unit started");
             self.shared.metrics.unit_started();
+            let runtime = runtime_for(&directive.order);
             let overdue = stop_grace_expired(word.clone());
             let work = (self.run)(UnitInput {
                 directive,
@@ -189,7 +205,7 @@ impl UnitRunner {
                          closed"),
                 }
             };
-            let task = self.tasks.spawn_on(task, UNIT_RUNTIME.handle());
+            let task = self.tasks.spawn_on(task, runtime.handle());
             self.leases.insert(task.id(), lease);
         }
         self.units.insert(lease, unit);

@@ -285,6 +285,8 @@ impl UnitThrottle {
             self.wait_for_rate(&mut latest, validity, sides, [read, (rows, bytes)])
                 .await;
         }
+        // A fast server always has the next batch ready, and other work units share this thread.
+        tokio::task::yield_now().await;
         *lock_unpoisoned(&self.resumed_at) = Instant::now();
     }
 
@@ -419,6 +421,16 @@ mod tests {
         let rows_max = 10_000.0 * started.elapsed().as_secs_f64();
         assert!(f64::from(rows) <= rows_max + 1.0, "{rows} of {rows_max}");
         assert!(throttles.applied_limits(&validity)[0].full);
+    }
+
+    #[tokio::test]
+    async fn other_units_run_between_unthrottled_batches() {
+        let job = JobThrottles::default().for_job(JobId(1));
+        let unit = UnitThrottle::new(job, ThrottleClass::AsWork);
+        let other = tokio::spawn(async {});
+        unit.wait(&valid_lease(), Duration::ZERO, &MonitoredSide::ALL, (1, 1))
+            .await;
+        assert!(other.is_finished());
     }
 
     #[tokio::test]

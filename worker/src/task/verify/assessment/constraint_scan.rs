@@ -433,7 +433,7 @@ impl ConstraintScan<'_> {
             };
             for probe in probes {
                 self.evaluate(probe, &converted).await?;
-                // A fast source always has the next batch ready, and heartbeats share this thread.
+                // A table may have many probes, and other work units share this thread.
                 tokio::task::yield_now().await;
             }
             let (count, bytes) = (batch.rows() as u64, batch.bytes() as u64);

@@ -51,8 +51,6 @@ pub(crate) async fn run(
         ctx.meter.add_rows(rows, bytes);
         scan.record(rows, bytes).await?;
         scan.throttle(rows, bytes).await;
-        // A fast source always has the next batch ready, and heartbeats share this thread.
-        tokio::task::yield_now().await;
     }
     let mut result = RangeResult {
         problems: scanner.finish(),
