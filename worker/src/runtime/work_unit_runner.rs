@@ -33,8 +33,8 @@ use super::work_unit_context::{UnitExit, UnitInput, WorkerServices, exit_aborted
 /// The runtime for work units. It is separate from the leader session, so that seconds of
 /// computation on a large value cannot delay heartbeats and cost the worker its leases.
 static UNIT_RUNTIME: LazyLock<Runtime> = LazyLock::new(|| start_runtime("unit"));
-/// The runtime for the work units that read the change log. Among units that copy or compare rows, each of
-/// their statements would wait for a batch of every other unit.
+/// The runtime for continuous CDC and the spool. Among units that copy or compare rows, each of their
+/// statements would wait for a batch of every other unit.
 static CDC_RUNTIME: LazyLock<Runtime> = LazyLock::new(|| start_runtime("cdc"));
 
 fn start_runtime(name: &str) -> Runtime {
@@ -45,11 +45,12 @@ fn start_runtime(name: &str) -> Runtime {
     threads.expect("cannot start the threads for work units")
 }
 
+/// The steps of a cutover stay together, because only one runtime can use a pooled connection.
 fn runtime_for(order: &WorkOrder) -> &'static Runtime {
     match order {
-        WorkOrder::Run {
-            task: TaskKind::Follow { .. } | TaskKind::RetainLog(_) | TaskKind::Drain(_),
-        } => &CDC_RUNTIME,
+        WorkOrder::Run { task } if task.is_endless() || matches!(task, TaskKind::RetainLog(_)) => {
+            &CDC_RUNTIME
+        }
         _ => &UNIT_RUNTIME,
     }
 }
