@@ -29,6 +29,8 @@ const REVERSE_POLL_MIN: Duration = Duration::from_secs(5);
 const POLL_DURATION_FACTOR: u32 = 50;
 /// Interval at which a running or postponed poll checks whether the source has locked a table.
 const LOCK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Abandoned reads hold up the tables for at most one part in this many of the time.
+const ABANDONED_DURATION_FACTOR: u32 = 10;
 
 enum PolledCatalog {
     /// With the changes of the job's tables, which the task applies.
@@ -89,7 +91,9 @@ impl CdcTask<'_> {
         let reading = Box::pin(self.read_for_poll(buffer));
         let tracer = source.change_log()?.schema_tracing();
         let Some(read) = unless_locked(|| tracer.is_catalog_locked(), reading).await? else {
-            self.poll_not_before = Instant::now() + LOCK_CHECK_INTERVAL;
+            tracing::debug!(lease = %self.ctx.lease, "the schema poll waits for a lock on the source");
+            let delay = LOCK_CHECK_INTERVAL.max(started.elapsed() * ABANDONED_DURATION_FACTOR);
+            self.poll_not_before = Instant::now() + delay;
             return Ok(false);
         };
         self.finish_poll(buffer, read, started).await
@@ -102,7 +106,7 @@ impl CdcTask<'_> {
         self.finish_poll(buffer, read, started).await
     }
 
-    /// Changes nothing, so that the caller may abandon the read.
+    /// Leaves the task and the buffer unchanged, so that the caller may abandon the read.
     async fn read_for_poll(&mut self, buffer: &mut ApplyBuffer<'_>) -> Result<PolledCatalog> {
         let (ctx, cuts_over) = (self.ctx, self.to == CdcStopPoint::BeforeCutover);
         if self.applies_drift() || (cuts_over && manages_target_keys(ctx.plan()?, &ctx.job.spec)) {
