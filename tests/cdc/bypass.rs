@@ -169,7 +169,7 @@ async fn flows_during_an_alteration(from: Engine, to: Engine) {
     let log = until("a yield", secs(60), || async {
         count(&fixture.target, "memo").await;
         let log = fixture.cluster.workers[0].err();
-        (log.contains("keep using a table") || log.contains("yielding a lock")).then_some(log)
+        (log.contains("a lock conflict") || log.contains("yielding a lock")).then_some(log)
     })
     .await;
     for interruption in ["resuming from the checkpoint", "yielding a lock"] {

@@ -33,16 +33,16 @@ pub(crate) async fn monitor_blockers(ctx: &TaskContext, task: Option<&TaskKind>)
         Some(TaskKind::Secure) => WaitCondition::Open,
         _ => WaitCondition::Lock,
     };
-    // A unit that keeps yielding never waits for long.
-    let long_wait = if ctx.shared.lock_yields.has_yielded(ctx.lease) {
-        POLL_INTERVAL
-    } else {
-        LONG_WAIT
-    };
     let mut pause = QUERY_INTERVAL;
     let mut reported_at: Option<Instant> = None;
     loop {
         sleep(POLL_INTERVAL).await;
+        // A unit that keeps yielding never waits for long.
+        let long_wait = if ctx.shared.lock_yields.has_yielded(ctx.lease) {
+            POLL_INTERVAL
+        } else {
+            LONG_WAIT
+        };
         let Some(wait) = ctx.meter.wait_longer_than(long_wait) else {
             // Keep showing the blocker for a while, so that repeated attempts to get a lock appear
             // as one wait.

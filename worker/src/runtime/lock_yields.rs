@@ -14,6 +14,7 @@ use common::protocol::snapshot_task::SnapshotTask;
 use common::protocol::table_sync::SyncMode;
 use common::protocol::task::TaskKind;
 use common::spec::job::TargetMode;
+use connector_base::Error;
 use connector_base::api::snapshot::snapshot_lost_error;
 use connector_base::shared::commit_and_stop_signals::wait_for_stop;
 use connector_base::shared::lock_yield::{LockOwner, LockStatus};
@@ -30,8 +31,6 @@ const PAUSE_AFTER_WAIT: Duration = Duration::from_secs(3);
 /// Number of yields without progress after which each further one is a failed attempt.
 const STALLED_YIELDS_MAX: u32 = 30;
 const REMEMBERED_FOR: Duration = Duration::from_secs(24 * 3_600);
-/// The blocker that the status shows after a yield.
-pub(crate) const YIELDED_TO: &str = "another session, to which the job has yielded a lock";
 
 /// A work unit, or `None` for the job's successive snapshots.
 type YieldKey = (JobId, Option<WorkUnit>);
@@ -203,6 +202,14 @@ fn exit_stalled(task: Option<&TaskKind>, status: &LockStatus) -> UnitExit {
         None | Some((_, 0)) => Code::SourceFailed,
         _ => Code::TargetRejected,
     };
+    let conflicts = format!("no progress after {STALLED_YIELDS_MAX} lock conflicts");
+    UnitExit::Report(WorkUnitOutcome::Failed {
+        class: ErrorClass::Transient,
+        failure: conflict_failure(code, &conflicts, status),
+    })
+}
+
+fn conflict_failure(code: Code, conflicts: &str, status: &LockStatus) -> Failure {
     let (cause, fix) = if status.is_waiting {
         (
             "another session holds a lock that the job needs",
@@ -219,11 +226,7 @@ fn exit_stalled(task: Option<&TaskKind>, status: &LockStatus) -> UnitExit {
         .as_ref()
         .map(|name| format!(" on table {name}"));
     let table = table.unwrap_or_default();
-    let what = format!("no progress after {STALLED_YIELDS_MAX} lock conflicts{table}: {cause}");
-    UnitExit::Report(WorkUnitOutcome::Failed {
-        class: ErrorClass::Transient,
-        failure: Failure::new(code, what).fix_and_resume(fix),
-    })
+    Failure::new(code, format!("{conflicts}{table}: {cause}")).fix_and_resume(fix)
 }
 
 /// Ends a Hold task so that the leader protects the table in the next snapshot.
@@ -233,10 +236,30 @@ fn report_contended_table(table: String) -> UnitExit {
     exit_with_error(error)
 }
 
-async fn pause(ctx: &TaskContext, was_waiting: bool) {
-    if ctx.meter.progress(ctx.lease).waits_for.is_none() {
-        ctx.meter.set_blocker(Some(YIELDED_TO.to_owned()));
+/// Records that a part of the work unit has yielded, which the unit repeats by itself. Returns the error
+/// that the user must see if the part never succeeds.
+pub(crate) fn record_partial_yield(ctx: &TaskContext, status: &LockStatus) -> Error {
+    let key = (ctx.lease.job, Some(ctx.lease.unit));
+    ctx.shared
+        .lock_yields
+        .record(key, status.table.clone(), ctx);
+    show_blocker(ctx);
+    Error {
+        class: ErrorClass::Transient,
+        failure: conflict_failure(Code::TargetRejected, "a lock conflict", status),
     }
+}
+
+/// Keeps the description of the blocking session, if the server has given one.
+fn show_blocker(ctx: &TaskContext) {
+    let blocker = "another session, to which the job has yielded a lock";
+    if ctx.meter.progress(ctx.lease).waits_for.is_none() {
+        ctx.meter.set_blocker(Some(blocker.to_owned()));
+    }
+}
+
+async fn pause(ctx: &TaskContext, was_waiting: bool) {
+    show_blocker(ctx);
     let pause = if was_waiting { PAUSE_AFTER_WAIT } else { PAUSE };
     let _ = timeout(pause, wait_for_stop(&mut ctx.signal.clone())).await;
 }

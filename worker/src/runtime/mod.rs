@@ -12,7 +12,7 @@ pub(crate) mod lock_wait_monitor;
 pub(crate) mod lock_yields;
 pub(crate) mod metrics;
 pub(crate) mod progress_meter;
-mod replication_lag;
+pub(crate) mod replication_lag;
 pub(crate) mod retained_log_monitor;
 pub(crate) mod saved_row_store;
 pub(crate) mod server_instance_pins;

@@ -42,7 +42,7 @@ pub(crate) struct LagTracker {
     clock_offset_ms: i64,
     /// The time since which the task has been altering tables. A schema change may have no transaction
     /// in the log, and samples of the log's end miss the few changes that follow it on a quiet source.
-    pub(crate) altering_since: Option<u64>,
+    altering_since: Option<u64>,
 }
 
 impl LagTracker {
@@ -60,6 +60,7 @@ impl LagTracker {
     /// Records that the target has reached the given checkpoint.
     pub(crate) fn record_applied(&mut self, checkpoint: &Checkpoint, now: u64) {
         let known = self.synced_until.is_some() || self.oldest_unapplied.is_some();
+        self.altering_since = None;
         self.advance_to(checkpoint.position.order);
         // Ignore the commit time of the initial checkpoint, which can be days old on an idle
         // source.
@@ -68,6 +69,11 @@ impl LagTracker {
             let age_ms = now.saturating_sub(self.synced_until.unwrap_or(now));
             self.has_backlog = age_ms > FOLLOW_UNREAD_MS;
         }
+    }
+
+    /// Records an attempt to alter tables. The lag then grows until the next checkpoint.
+    pub(crate) fn record_altering(&mut self, now: u64) {
+        self.altering_since.get_or_insert(now);
     }
 
     /// Records the offset between the source's clock and the local clock.
@@ -205,9 +211,12 @@ mod tests {
     #[test]
     fn an_alteration_counts_as_lag_on_a_quiet_source() {
         let mut lag = synced_tracker();
-        lag.altering_since = Some(2_000);
+        lag.record_altering(2_000);
+        lag.record_altering(5_000);
         lag.record_log_end(LogOrder(0, 50), 6_000);
         assert_eq!(lag.lag_ms(7_000), Some(5_000));
+        lag.record_applied(&mark(50, 7), 7_000);
+        assert_eq!(lag.lag_ms(7_000), Some(0));
     }
 
     #[test]

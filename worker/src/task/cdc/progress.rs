@@ -15,6 +15,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::runtime::progress_meter::ProgressMeter;
+use crate::runtime::replication_lag::LagTracker;
 use crate::runtime::work_unit_context::TaskContext;
 
 pub(super) struct CdcProgressReporter {
@@ -106,9 +107,8 @@ impl CdcProgressReporter {
     }
 
     /// Counts the time in which the target is being altered as lag.
-    pub(crate) fn set_altering(&self, is_altering: bool) {
-        self.meter
-            .update_lag(|lag, now| lag.altering_since = is_altering.then_some(now));
+    pub(crate) fn record_altering(&self) {
+        self.meter.update_lag(LagTracker::record_altering);
     }
 
     pub(crate) fn set_warning(&self, warning: Option<String>) {

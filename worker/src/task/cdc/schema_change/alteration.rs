@@ -76,10 +76,8 @@ impl CdcTask<'_> {
                 .is_none_or(|it| it.stale_cause().is_some())
         });
         Box::pin(saved_access::record_renames(ctx, renames(&intent))).await?;
-        self.progress.set_altering(true);
-        let altered = Box::pin(self.alter_with_bypass(buffer, &mut intent, is_repeated)).await;
-        self.progress.set_altering(false);
-        let failures = altered?;
+        self.progress.record_altering();
+        let failures = Box::pin(self.alter_with_bypass(buffer, &mut intent, is_repeated)).await?;
         fault_injection::point(Fault::FollowAfterApply).await?;
         Box::pin(self.block_moved_tables(&intent, &failures)).await?;
         for (no, error) in &failures {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use common::base::error_code::{Code, ErrorClass};
 use common::base::id::TableNo;
-use common::base::retry;
+use common::base::{limits, retry};
 use common::cdc::CdcWarning;
 use common::protocol::task::CdcStopPoint;
 use connector_base::api::change_stream_and_applier::SKIP_ALL_CHANGES;
@@ -17,14 +17,14 @@ use connector_base::{Error, Result};
 use tokio::time::{sleep, timeout};
 
 use super::alteration::Intent;
-use crate::runtime::lock_yields::YIELDED_TO;
+use crate::runtime::lock_yields::record_partial_yield;
 use crate::task::cdc::spool::bypass::BypassRequest;
 use crate::task::cdc::spool::{self, SpoolSchema};
 use crate::task::cdc::{ApplyBuffer, CdcTask};
 use crate::timers::BYPASS_DELAY;
 
-/// The time after which an alteration that cannot get its lock fails the task. It outlasts most dumps.
-const LOCK_WAIT_MAX: Duration = Duration::from_secs(3_600);
+/// The time after which a lock conflict of an alteration fails the task. It outlasts most dumps.
+const LOCK_WAIT_MAX_MS: u64 = 3_600_000;
 
 impl CdcTask<'_> {
     /// Returns the request for a bypass, unless the task has none. The tables of a task that follows
@@ -94,24 +94,27 @@ impl CdcTask<'_> {
         loop {
             let owner = Arc::new(LockOwner::default());
             let altering = Arc::clone(&owner).scope(async {
-                if attempt > 0 {
-                    buffer.table_editor().reconnect(ctx).await?;
-                }
+                // A session yields for the owner in whose scope it was opened.
+                buffer.table_editor().reconnect(ctx).await?;
                 self.alter_tables(buffer, intent, is_repeated || attempt > 0)
                     .await
             });
             let mut result = Box::pin(altering).await;
             // The alteration may have taken its interrupted statement for a rejection.
-            if owner.yielded().is_some() {
-                ctx.meter.set_blocker(Some(YIELDED_TO.to_owned()));
-                let what = "other sessions on the target keep using a table that CDC must alter";
-                result = Err(Error::transient(Code::TargetRejected, what));
+            if let Some(status) = owner.yielded() {
+                result = Err(record_partial_yield(ctx, &status));
             }
+            let is_lock_conflict = owner.yielded().is_some() || owner.was_waiting();
+            let wait_limit_ms = if is_lock_conflict {
+                LOCK_WAIT_MAX_MS
+            } else {
+                limits::FOLLOW_STALL_MS
+            };
             let error = match result {
                 Err(error)
                     if error.class == ErrorClass::Transient
                         && error.failure.code == Code::TargetRejected
-                        && self.last_progress.elapsed() <= LOCK_WAIT_MAX =>
+                        && self.last_progress.elapsed() <= Duration::from_millis(wait_limit_ms) =>
                 {
                     error
                 }
