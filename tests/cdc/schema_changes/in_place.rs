@@ -7,8 +7,10 @@ use test_support::processes::sterna_command::{Sterna, TestDir, short_wait};
 use test_support::test_env::{Database, Kind, TestEnv};
 use test_support::wait::until;
 
+use crate::cdc::fixture::{CdcSetup, JOB};
 use crate::cutover::fixture::CutoverFixture;
 use crate::faults::fixture::server_control::query_strings;
+use crate::faults::fixture::server_pool::Engine;
 
 const STOP: &str = "--drift=stop";
 
@@ -451,6 +453,46 @@ async fn a_new_column_of_a_masked_table_needs_a_rule() {
     deployment.options[1] = NAMED;
     deployment.job().args(&["--complete"]).ok().await;
     assert_eq!(query_strings(&deployment.target, rows).await, ["(1,x,y,7)"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_running_job_reloads_a_masked_table_once_its_new_column_has_a_rule() {
+    let setup = CdcSetup::new(Engine::PostgresPrepared, Engine::PostgresPrepared).setup_sql(|_| {
+        vec![
+            "CREATE TABLE person (id int PRIMARY KEY, mail text)",
+            "INSERT INTO person VALUES (1, 'secret')",
+        ]
+    });
+    let Some(fixture) = setup.build().await else {
+        return;
+    };
+    let (cluster, source, target) = (&fixture.cluster, &fixture.source, &fixture.target);
+    let apply = async |more_columns: &str| {
+        let options = format!(
+            "[follow]\nmode = 'live'\ndrift = 'apply'\n[[table]]\nname = 'person'\n\
+             column = [{{ name = 'mail', mask = {{ redact = 'x' }} }}{more_columns}]"
+        );
+        let path = cluster.job_file(JOB, &source.url, &target.url, &options);
+        cluster.sterna(&["apply", "-f", &path]).ok().await;
+    };
+    apply("").await;
+    fixture.until_following().await;
+    run(source, "ALTER TABLE person ADD age int DEFAULT 7").await;
+    until("the failed reload", short_wait(), || async {
+        let events = cluster.events(JOB).await;
+        events
+            .iter()
+            .any(|event| event["event"] == "not_reloaded")
+            .then_some(())
+    })
+    .await;
+    apply(", { name = 'age' }").await;
+    until("the new column", short_wait(), || async {
+        let rows = query_strings(target, "SELECT p::text FROM person p").await;
+        (rows == ["(1,x,7)"]).then_some(())
+    })
+    .await;
+    fixture.cancel().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

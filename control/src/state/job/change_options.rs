@@ -70,8 +70,15 @@ impl State {
         } else {
             let leaves = spec.exclude != job.spec.exclude;
             let adds = job.queue_added_tables(&spec);
+            // A reload may have failed for lack of a rule, such as that of a new column.
+            let retries = spec.rules != job.spec.rules
+                && spec.drift == DriftMode::Apply
+                && !job.reloads.failed.is_empty();
+            if retries {
+                job.reloads.forget_failures();
+            }
             job.apply_options(spec);
-            if (leaves || adds) && job.plan.is_some() {
+            if (leaves || adds || retries) && job.plan.is_some() {
                 job.release_excluded_tables();
                 job.release_excluded_objects();
                 // A CDC task reads the excluded tables only at startup, so replace it.
