@@ -276,8 +276,8 @@ pub enum CdcWarning {
     /// The tables and statements for which CDC waits until the user alters the target.
     #[error("waiting for DDL: {0}")]
     AwaitingDdl(String),
-    /// The tables of an alteration that takes long.
-    #[error("altering {0} on the target")]
+    /// The tables of an alteration that takes long, and their side.
+    #[error("altering {0}")]
     Altering(String),
     /// An error that the task retries by itself.
     #[error("{0}")]

@@ -62,7 +62,8 @@ impl CdcTask<'_> {
             if let Ok(failures) = timeout(*BYPASS_DELAY, &mut altering).await {
                 (failures, false)
             } else {
-                let warning = Some(CdcWarning::Altering(format_name_list(&names)));
+                let what = format!("{} on {}", format_name_list(&names), self.side_names().1);
+                let warning = Some(CdcWarning::Altering(what));
                 self.ctx
                     .meter
                     .update_cdc(|progress| progress.warning = warning);
