@@ -40,9 +40,9 @@ pub(crate) struct LagTracker {
     last_contact: u64,
     /// Milliseconds by which the source's clock is ahead of the local clock.
     clock_offset_ms: i64,
-    /// The time since which the task has been altering tables. A schema change may have no transaction
-    /// in the log, and samples of the log's end miss the few changes that follow it on a quiet source.
-    altering_since: Option<u64>,
+    /// The time since which the task has been tracing or applying a schema change. That may have no
+    /// transaction in the log, and samples of the log's end miss the few changes that follow it on a quiet source.
+    schema_change_since: Option<u64>,
 }
 
 impl LagTracker {
@@ -60,7 +60,7 @@ impl LagTracker {
     /// Records that the target has reached the given checkpoint.
     pub(crate) fn record_applied(&mut self, checkpoint: &Checkpoint, now: u64) {
         let known = self.synced_until.is_some() || self.oldest_unapplied.is_some();
-        self.altering_since = None;
+        self.schema_change_since = None;
         self.advance_to(checkpoint.position.order);
         // Ignore the commit time of the initial checkpoint, which can be days old on an idle
         // source.
@@ -71,9 +71,9 @@ impl LagTracker {
         }
     }
 
-    /// Records an attempt to alter tables. The lag then grows until the next checkpoint.
-    pub(crate) fn record_altering(&mut self, now: u64) {
-        self.altering_since.get_or_insert(now);
+    /// Records that the task works on a schema change. The lag then grows until the next checkpoint.
+    pub(crate) fn record_schema_change(&mut self, now: u64) {
+        self.schema_change_since.get_or_insert(now);
     }
 
     /// Records the offset between the source's clock and the local clock.
@@ -134,8 +134,8 @@ impl LagTracker {
     /// Returns the age of the oldest unapplied change in milliseconds, or `None` if it is not known
     /// yet.
     pub(crate) fn lag_ms(&self, now: u64) -> Option<u64> {
-        let altering_ms = now.saturating_sub(self.altering_since.unwrap_or(now));
-        Some(self.row_lag_ms(now)?.max(altering_ms))
+        let schema_change_ms = now.saturating_sub(self.schema_change_since.unwrap_or(now));
+        Some(self.row_lag_ms(now)?.max(schema_change_ms))
     }
 
     fn row_lag_ms(&self, now: u64) -> Option<u64> {
@@ -209,10 +209,10 @@ mod tests {
     }
 
     #[test]
-    fn an_alteration_counts_as_lag_on_a_quiet_source() {
+    fn a_schema_change_counts_as_lag_on_a_quiet_source() {
         let mut lag = synced_tracker();
-        lag.record_altering(2_000);
-        lag.record_altering(5_000);
+        lag.record_schema_change(2_000);
+        lag.record_schema_change(5_000);
         lag.record_log_end(LogOrder(0, 50), 6_000);
         assert_eq!(lag.lag_ms(7_000), Some(5_000));
         lag.record_applied(&mark(50, 7), 7_000);

@@ -106,9 +106,9 @@ impl CdcProgressReporter {
         self.meter.update_cdc(|progress| progress.caught_up = true);
     }
 
-    /// Counts the time in which the target is being altered as lag.
-    pub(crate) fn record_altering(&self) {
-        self.meter.update_lag(LagTracker::record_altering);
+    /// Counts the time until the next checkpoint as lag.
+    pub(crate) fn record_schema_change(&self) {
+        self.meter.update_lag(LagTracker::record_schema_change);
     }
 
     pub(crate) fn set_warning(&self, warning: Option<String>) {

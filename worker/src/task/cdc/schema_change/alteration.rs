@@ -76,7 +76,7 @@ impl CdcTask<'_> {
                 .is_none_or(|it| it.stale_cause().is_some())
         });
         Box::pin(saved_access::record_renames(ctx, renames(&intent))).await?;
-        self.progress.record_altering();
+        self.progress.record_schema_change();
         let failures = Box::pin(self.alter_with_bypass(buffer, &mut intent, is_repeated)).await?;
         fault_injection::point(Fault::FollowAfterApply).await?;
         Box::pin(self.block_moved_tables(&intent, &failures)).await?;

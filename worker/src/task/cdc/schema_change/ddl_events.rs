@@ -52,6 +52,7 @@ impl CdcTask<'_> {
         if Box::pin(self.record_backup_change(buffer, drift)).await? {
             return Ok(());
         }
+        self.progress.record_schema_change();
         let (spool, keeps_rows) = (self.spool_end.take(), drift.effect == DdlEffect::Beside);
         let has_position = drift.evidence != DdlEvidence::Catalog || spool.is_some() || keeps_rows;
         let key = (
