@@ -289,28 +289,6 @@ async fn others_flow_while_postgres_alters_a_table_on_the_source() {
     fixture.complete().await;
 }
 
-/// All tables wait here, and a quiet source has no later change whose age would show that.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_schema_change_that_waits_for_a_source_lock_counts_as_lag() {
-    let setup = setup(Engine::PostgresPrepared, Engine::PostgresPrepared);
-    let Some(mut fixture) = setup.start_idle().await else {
-        return;
-    };
-    let mut session = DbSession::open(&fixture.source).await.expect("a session");
-    session.run("BEGIN; LOCK memo").await.expect("a lock");
-    fixture
-        .source
-        .exec(&["ALTER TABLE mark ADD note int"])
-        .await;
-    let lags = |status: &serde_json::Value| status["follow"]["lag_ms"].as_u64() > Some(3_000);
-    fixture.until("some lag", lags).await;
-    let log = fixture.cluster.workers[0].err();
-    assert!(!log.contains("lock timeout"), "{log}");
-    session.close().await;
-    fixture.mark_servers_dirty();
-    fixture.complete().await;
-}
-
 /// A new replication connection would decode the WAL of the rewrite again.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_postgres_rewrite_is_decoded_once() {

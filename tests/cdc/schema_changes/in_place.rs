@@ -478,12 +478,10 @@ async fn a_running_job_reloads_a_masked_table_once_its_new_column_has_a_rule() {
     apply("").await;
     fixture.until_following().await;
     run(source, "ALTER TABLE person ADD age int DEFAULT 7").await;
-    until("the failed reload", short_wait(), || async {
-        let events = cluster.events(JOB).await;
-        events
-            .iter()
-            .any(|event| event["event"] == "not_reloaded")
-            .then_some(())
+    until("the last automatic reload", short_wait(), || async {
+        let mut events = cluster.events(JOB).await;
+        events.retain(|event| event["event"] == "not_reloaded");
+        (events.len() == 5).then_some(())
     })
     .await;
     apply(", { name = 'age' }").await;
