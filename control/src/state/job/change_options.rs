@@ -68,25 +68,7 @@ impl State {
             options.extend(diff_throttle(&job.spec.throttle, &spec.throttle));
             job.spec = spec;
         } else {
-            let leaves = spec.exclude != job.spec.exclude;
-            let adds = job.queue_added_tables(&spec);
-            // A reload may have failed for lack of a rule, such as that of a new column.
-            let retries = spec.rules != job.spec.rules
-                && spec.drift == DriftMode::Apply
-                && !job.reloads.failed.is_empty();
-            if retries {
-                job.reloads.forget_failures();
-            }
-            job.apply_options(spec);
-            if (leaves || adds || retries) && job.plan.is_some() {
-                job.release_excluded_tables();
-                job.release_excluded_objects();
-                // A CDC task reads the excluded tables only at startup, so replace it.
-                self.stop_continuous_cdc(id);
-                self.advance(id);
-            }
-            // A running CDC task would keep the old options indefinitely, so restart it.
-            self.revoke_cdc_leases(id, None);
+            self.amend_running_work(id, spec);
         }
         self.amend_reload(id);
         self.amend_reverse(id);
@@ -94,6 +76,30 @@ impl State {
         // Abort a cutover immediately if the new options make it impossible.
         self.advance_cutover(id);
         Ok(Applied::Done)
+    }
+
+    /// Adopts options that concern the workers, and restarts the work that has used the old ones.
+    fn amend_running_work(&mut self, id: JobId, spec: JobSpec) {
+        let job = self.existing_job(id);
+        let leaves = spec.exclude != job.spec.exclude;
+        let adds = job.queue_added_tables(&spec);
+        // A reload may have failed for lack of a rule, such as that of a new column.
+        let retries = spec.rules != job.spec.rules
+            && spec.drift == DriftMode::Apply
+            && !job.reloads.failed.is_empty();
+        if retries {
+            job.reloads.forget_failures();
+        }
+        job.apply_options(spec);
+        if (leaves || adds || retries) && job.plan.is_some() {
+            job.release_excluded_tables();
+            job.release_excluded_objects();
+            // A CDC task reads the excluded tables only at startup, so replace it.
+            self.stop_continuous_cdc(id);
+            self.advance(id);
+        }
+        // A running CDC task would keep the old options indefinitely, so restart it.
+        self.revoke_cdc_leases(id, None);
     }
 }
 
