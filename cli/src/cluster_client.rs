@@ -393,7 +393,7 @@ impl ClusterClient {
             uid: member_uid(uid, &spec.name),
         };
         let request = v1::SubmitGroupRequest {
-            group: group.map(|it| it.name.clone()).unwrap_or_default(),
+            group: group.map(|group| group.name.clone()).unwrap_or_default(),
             members: members.iter().map(member).collect(),
         };
         let submit = async |mut admin: AdminStub| admin.submit_group(request.clone()).await;

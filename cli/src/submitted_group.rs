@@ -57,11 +57,11 @@ impl SubmittedGroup {
         self.members.iter().any(|job| {
             job.phase == Phase::CutOver
                 || job.authority == Some(Side::Target)
-                || job.follow.iter().any(|it| it.completing)
+                || job.follow.iter().any(|follow| follow.completing)
                 || job
                     .cutover
                     .iter()
-                    .any(|it| !it.step.is_over() || it.reverse.is_some())
+                    .any(|cutover| !cutover.step.is_over() || cutover.reverse.is_some())
         })
     }
 
@@ -111,7 +111,7 @@ impl SubmittedGroup {
     fn can_remove_members(&self, wanted: &[JobSpec]) -> bool {
         self.primary
             .iter()
-            .any(|it| matches!(it.kind, GroupKind::Server(_)))
+            .any(|primary| matches!(primary.kind, GroupKind::Server(_)))
             && self.members.iter().any(|job| is_wanted(job, wanted))
     }
 

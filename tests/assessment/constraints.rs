@@ -17,11 +17,11 @@ fn violations(report: &Value) -> Vec<String> {
     let findings = report["data"]["findings"].as_array().expect("a list");
     let own = findings
         .iter()
-        .filter(|it| codes.iter().any(|code| it["code"] == *code));
-    let mut lines = Vec::from_iter(own.map(|it| {
+        .filter(|finding| codes.iter().any(|code| finding["code"] == *code));
+    let mut lines = Vec::from_iter(own.map(|finding| {
         format!(
             "{} {} {} {}",
-            it["table"], it["code"], it["severity"], it["count"]
+            finding["table"], finding["code"], finding["severity"], finding["count"]
         )
         .replace('"', "")
     }));
@@ -66,7 +66,7 @@ async fn postgres_evaluates_its_own_constraints() {
     let findings = report["data"]["findings"].as_array().expect("a list");
     let orphan = findings
         .iter()
-        .find(|it| it["code"] == "missing-parent")
+        .find(|finding| finding["code"] == "missing-parent")
         .expect("listed");
     assert_eq!(orphan["examples"][0]["key"], "id = \"2\"");
 }
@@ -149,7 +149,7 @@ async fn translated_expressions_of_new_tables_are_evaluated() {
     assert!(
         decisions
             .iter()
-            .any(|it| it["code"] == "translation-caveat"),
+            .any(|decision| decision["code"] == "translation-caveat"),
         "{report}"
     );
 }

@@ -7,13 +7,16 @@ use super::fixture::{Migration, assert_true};
 
 /// Lists a report's decisions as `code fix|choice|note subjects`.
 fn decisions(report: &Value) -> Vec<String> {
-    let line = |it: &Value| {
-        let kind = match (it["is_active"] == true, it["settings"][0].is_null()) {
+    let line = |decision: &Value| {
+        let kind = match (
+            decision["is_active"] == true,
+            decision["settings"][0].is_null(),
+        ) {
             (true, _) => "fix",
             (false, false) => "choice",
             (false, true) => "note",
         };
-        format!("{} {kind} {}", it["code"], it["subjects"]).replace(['"', '[', ']'], "")
+        format!("{} {kind} {}", decision["code"], decision["subjects"]).replace(['"', '[', ']'], "")
     };
     report["data"]["decisions"]
         .as_array()
@@ -73,7 +76,7 @@ async fn written_job_preserves_behavior_and_a_plain_clone_warns() {
         .await;
     let found = decisions(&managed.json());
     let expected = "own-schema note schema_migrations";
-    assert!(found.iter().any(|it| it == expected), "{found:?}");
+    assert!(found.iter().any(|line| line == expected), "{found:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -97,10 +97,10 @@ impl Migration {
 /// Lists a report's findings as `table.column code count`.
 pub fn summarize(report: &Value) -> Vec<String> {
     let findings = report["data"]["findings"].as_array().expect("a list");
-    let line = |it: &Value| {
+    let line = |finding: &Value| {
         format!(
             "{}.{} {} {}",
-            it["table"], it["column"], it["code"], it["count"]
+            finding["table"], finding["column"], finding["code"], finding["count"]
         )
         .replace('"', "")
         .trim_end_matches(" null")

@@ -18,7 +18,7 @@ async fn each_side_computes_its_generated_column() {
         let job = Migration::new((from, &format!("{TABLE}; {ROW}")), (to, existing)).await;
         for file in [&job.source, &job.target]
             .into_iter()
-            .filter(|it| it.kind == Sqlite)
+            .filter(|database| database.kind == Sqlite)
         {
             file.exec(&["PRAGMA journal_mode = WAL"]).await;
         }
@@ -69,7 +69,7 @@ async fn rows_that_a_translation_rejects_or_changes_are_reported() {
     let findings = summarize(&job.assess(&[]).await);
     for expected in ["check-violated 1", "value-rejected 1"] {
         assert!(
-            findings.iter().any(|it| it.ends_with(expected)),
+            findings.iter().any(|finding| finding.ends_with(expected)),
             "{findings:?}"
         );
     }

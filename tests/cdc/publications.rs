@@ -116,7 +116,7 @@ fn is_caught_up(status: &Value) -> bool {
 
 async fn count_events(cluster: &Cluster, kind: &str) -> usize {
     let events = cluster.events(JOB).await;
-    events.iter().filter(|it| it["event"] == kind).count()
+    events.iter().filter(|event| event["event"] == kind).count()
 }
 
 async fn until_events(cluster: &Cluster, kind: &str, count: usize) {

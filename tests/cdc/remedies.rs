@@ -333,7 +333,7 @@ async fn unusable_log_events_are_synced_in_place() {
     let files = std::fs::read_dir(job.lab.dir.file("saved-rows")).expect("rows were saved");
     let mut saved = files
         .flatten()
-        .flat_map(|it| std::fs::read_to_string(it.path()));
+        .flat_map(|file| std::fs::read_to_string(file.path()));
     assert!(saved.any(|rows| rows.contains("424242")));
 }
 

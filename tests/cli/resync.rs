@@ -251,7 +251,8 @@ async fn cluster_advises_runs_and_reports_a_resync() {
 
     let lose_changes = format!("BEGIN; {}; {LOSE_LOG}; COMMIT", CHANGES.join("; "));
     source.exec(&[lose_changes]).await;
-    let status = wait_until(&cluster, "the failure", |it| it["phase"] == "Failed").await;
+    let has_failed = |status: &Value| status["phase"] == "Failed";
+    let status = wait_until(&cluster, "the failure", has_failed).await;
     let advice = status["failure"]["fixes"][0].as_str().expect("advice");
     assert!(advice.ends_with("sterna resync -j j"), "{advice}");
     assert_eq!(
@@ -298,8 +299,10 @@ async fn cluster_advises_runs_and_reports_a_resync() {
     for verb in ["pause", "resume"] {
         cluster.sterna(&[verb, "-j", "j"]).ok().await;
     }
-    wait_until(&cluster, "a new table to withhold in_sync", |it| {
-        it["table_states"]["added"]["state"] == "new" && it["follow"]["lag_ms"] == 0 && !in_sync(it)
+    wait_until(&cluster, "a new table to withhold in_sync", |status| {
+        status["table_states"]["added"]["state"] == "new"
+            && status["follow"]["lag_ms"] == 0
+            && !in_sync(status)
     })
     .await;
 }
@@ -313,7 +316,10 @@ async fn adopted_job_can_be_verified_but_a_plain_copy_cannot_resync() {
         .apply("j", &source.url, &target.url, adopt)
         .await
         .expect_ok();
-    wait_until(&cluster, "CDC", |it| it["follow"]["in_sync"] == true).await;
+    wait_until(&cluster, "CDC", |status| {
+        status["follow"]["in_sync"] == true
+    })
+    .await;
     cluster.sterna(&["verify", "-j", "j"]).ok().await;
 
     let other = lab.database(Kind::Sqlite, "other").await;

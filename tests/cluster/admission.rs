@@ -22,7 +22,8 @@ async fn submit(cluster: &Cluster, name: &str, options: &str) {
 }
 
 async fn wait_in_sync(cluster: &Cluster, job: &str) {
-    let is_in_sync = |it: &Value| it["phase"] == "Following" && it["follow"]["in_sync"] == true;
+    let is_in_sync =
+        |status: &Value| status["phase"] == "Following" && status["follow"]["in_sync"] == true;
     cluster
         .wait_status(job, "CDC", short_wait(), is_in_sync)
         .await;

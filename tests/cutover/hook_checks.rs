@@ -26,8 +26,8 @@ async fn start(dir: &TestDir, env: &[(&str, &str)]) -> (Cluster, DatabasePair) {
         .apply("shop", &pair.source.url, &pair.target.url, &more)
         .await
         .expect_ok();
-    until(&cluster, "a sync", |it| {
-        it["phase"] == "Following" && it["follow"]["in_sync"] == true
+    until(&cluster, "a sync", |status| {
+        status["phase"] == "Following" && status["follow"]["in_sync"] == true
     })
     .await;
     (cluster, pair)
@@ -77,15 +77,18 @@ async fn a_failed_check_refuses_and_a_failed_switch_alerts() {
 
     fail_next("hook.check.target", "hook.switch.target");
     run(&cluster, &["cutover", "--yes"]).await.expect_ok();
-    let status = until(&cluster, "the alert", |it| it["stalled"].is_object()).await;
+    let status = until(&cluster, "the alert", |status| {
+        status["stalled"].is_object()
+    })
+    .await;
     assert_eq!(status["cutover"]["step"], "switching", "{status:#}");
     assert!(is_alerting(&cluster).await);
     let text = run(&cluster, &["cutover", "status"]).await.stdout;
     assert!(!text.contains("traffic switched"), "{text}");
 
     fail_next("hook.switch.target", "hook.check.source");
-    until(&cluster, "reverse replication", |it| {
-        it["cutover"]["step"] == "done" && it["cutover"]["reverse"]["lag_ms"].is_u64()
+    until(&cluster, "reverse replication", |status| {
+        status["cutover"]["step"] == "done" && status["cutover"]["reverse"]["lag_ms"].is_u64()
     })
     .await;
     let refused = run(&cluster, &["reverse", "--yes", "--wait"]).await;
@@ -96,8 +99,8 @@ async fn a_failed_check_refuses_and_a_failed_switch_alerts() {
     assert!(!is_alerting(&cluster).await);
 
     cluster.worker("first").kill().await;
-    until(&cluster, "an unknown lag", |it| {
-        it["cutover"]["reverse"]["lag_ms"].is_null()
+    until(&cluster, "an unknown lag", |status| {
+        status["cutover"]["reverse"]["lag_ms"].is_null()
     })
     .await;
     let text = run(&cluster, &["cutover", "status"]).await.stdout;
@@ -111,8 +114,8 @@ async fn only_a_worker_that_passed_the_check_reaches_the_commit_point() {
         let fault = hold.at("cutover-armed");
         let (mut cluster, _pair) = Box::pin(start(&dir, &[("STERNA_FAULT", &fault)])).await;
         run(&cluster, &["cutover", "--yes"]).await.expect_ok();
-        until(&cluster, "the checks", |it| {
-            it["cutover"]["step"] == "arming"
+        until(&cluster, "the checks", |status| {
+            status["cutover"]["step"] == "arming"
         })
         .await;
         // This worker has the most free slots.
@@ -123,7 +126,7 @@ async fn only_a_worker_that_passed_the_check_reaches_the_commit_point() {
             cluster.worker("first").kill().await;
         }
         hold.release();
-        let status = until(&cluster, step, |it| it["cutover"]["step"] == step).await;
+        let status = until(&cluster, step, |status| status["cutover"]["step"] == step).await;
         assert_eq!(status["authority"], side, "{status:#}");
     }
 }

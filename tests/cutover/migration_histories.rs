@@ -26,9 +26,11 @@ const PACKAGES: [&str; 5] = [
 /// The only manual step, between engines: Django drops unique keys as constraints.
 fn unique_constraints_sql() -> &'static str {
     let guide = include_str!("../../docs/guides/schema-changes.md");
-    let mut blocks = guide.split("```").filter_map(|it| it.strip_prefix("sql"));
+    let mut blocks = guide
+        .split("```")
+        .filter_map(|block| block.strip_prefix("sql"));
     blocks
-        .find(|it| it.contains("USING INDEX"))
+        .find(|block| block.contains("USING INDEX"))
         .expect("documented")
 }
 
@@ -48,8 +50,8 @@ async fn normalized_dump(database: &Database) -> schema_dumps::SchemaDump {
     let mut dump = schema_dumps::dump(database).await;
     // MariaDB lists indexes in the order of their creation, which only rebuilding them would change.
     for definition in dump.values_mut() {
-        let mut lines = Vec::from_iter(definition.lines().map(|it| it.trim_end_matches(',')));
-        lines.sort_by_key(|it| it.contains(" KEY `").then_some(*it));
+        let mut lines = Vec::from_iter(definition.lines().map(|line| line.trim_end_matches(',')));
+        lines.sort_by_key(|line| line.contains(" KEY `").then_some(*line));
         *definition = lines.join("\n");
     }
     dump
@@ -62,7 +64,9 @@ async fn assert_same_dumps(source: &Database, target: &Database) {
         let mut left = normalized_dump(source).await;
         let mut right = normalized_dump(target).await;
         assert!(!left.is_empty());
-        left.retain(|name, it| right.get(name) != Some(&*it) || right.remove(name).is_none());
+        left.retain(|name, definition| {
+            right.get(name) != Some(&*definition) || right.remove(name).is_none()
+        });
         assert!(left == right, "{left:#?}\n{right:#?}");
     }
 }
@@ -101,7 +105,7 @@ impl Application {
             .await
             .expect("readable")
             .expect("the application runs");
-        let number = answer.rsplit(' ').next().and_then(|it| it.parse().ok());
+        let number = answer.rsplit(' ').next().and_then(|word| word.parse().ok());
         (answer, number.expect("a number"))
     }
 }

@@ -291,7 +291,7 @@ async fn until_column(side: &Database, column: &str) {
         let columns = table_columns(side).await;
         columns
             .iter()
-            .any(|it| it.starts_with(column))
+            .any(|found| found.starts_with(column))
             .then_some(())
     })
     .await;

@@ -29,7 +29,7 @@ fn of_members(document: &Value, pointer: &str) -> Value {
         .unwrap_or_else(|| panic!("{document:#}"));
     members
         .iter()
-        .map(|it| json!(it.pointer(pointer)))
+        .map(|member| json!(member.pointer(pointer)))
         .collect()
 }
 

@@ -177,8 +177,8 @@ async fn misplaced_duplicate_and_exchanged_rows_are_not_lost() {
         .await;
     assert_failback_refused(&group, "orders").await;
     group
-        .until("the misplaced row to be reported", |it| {
-            it.to_string().contains("wrong shard")
+        .until("the misplaced row to be reported", |status| {
+            status.to_string().contains("wrong shard")
         })
         .await;
     second
@@ -226,8 +226,8 @@ async fn fail_back_with_new_table(kind: Kind) {
         .exec(&[create, "INSERT INTO later VALUES (1, 0), (2, 1)"])
         .await;
     group
-        .until("the new table to be reported", |it| {
-            it["cutover"]["reverse"]["warnings"]
+        .until("the new table to be reported", |status| {
+            status["cutover"]["reverse"]["warnings"]
                 .to_string()
                 .contains("not replicated: later")
         })
@@ -394,7 +394,9 @@ async fn a_cutover_ends_although_one_shard_cannot_be_opened() {
     first.exec(&set_owner("job_reader")).await;
     hold.release();
     group
-        .until("the cutover to end", |it| it["cutover"]["step"] == "done")
+        .until("the cutover to end", |status| {
+            status["cutover"]["step"] == "done"
+        })
         .await;
     second
         .exec(&["INSERT INTO orders (tenant) VALUES (1)"])

@@ -392,7 +392,9 @@ async fn a_database_created_during_the_cutover_rolls_it_back() {
     let (source, target, job) = servers().await;
     let group = interrupt_cutover(&source, &job, &["CREATE DATABASE app_late"]).await;
     group
-        .until("the rollback", |it| it["cutover"]["step"] == "undone")
+        .until("the rollback", |status| {
+            status["cutover"]["step"] == "undone"
+        })
         .await;
     group.until_in_sync().await;
     group.switch("cutover").await;

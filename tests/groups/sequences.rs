@@ -21,7 +21,7 @@ async fn create_shards(server: &Server, count: usize) -> Vec<Database> {
 }
 
 fn split_job(source: &Server, target: &Server, shards: &[Database]) -> String {
-    let entry = |it: &Database| format!("{{ url = '{}' }}", target.url(&it.name));
+    let entry = |shard: &Database| format!("{{ url = '{}' }}", target.url(&shard.name));
     format!(
         "source = {{ url = '{}' }}\nshards = [{}]\nsharding = {{ method = 'modulo', key = 'tenant' }}\n",
         source.url("whole"),
@@ -54,7 +54,9 @@ async fn follow_warnings(group: &RunningGroup, shards: &[Database]) {
             let warning = status["members"][index]["cutover"]["reverse"]["warnings"][0].as_str()?;
             Some(warning.split_once("run on this shard: ")?.1.to_owned())
         };
-        let status = group.until("a warning", |it| script(it).is_some()).await;
+        let status = group
+            .until("a warning", |status| script(status).is_some())
+            .await;
         let sql = script(&status).expect("just found");
         shard.exec(&Vec::from_iter(sql.split("; "))).await;
     }

@@ -214,7 +214,7 @@ async fn check_names_unassigned_tables_skew_and_crossing_keys() {
         for (name, verdict, subject) in expected {
             let mut checks = report["checks"].as_array().expect("a list").iter();
             let check = checks
-                .find(|it| it["name"] == name)
+                .find(|check| check["name"] == name)
                 .unwrap_or_else(|| panic!("{name}: {output}"));
             let found = check["found"].to_string();
             assert!(

@@ -28,7 +28,7 @@ fn orders(parent: &str) -> String {
 async fn assert_enforced(database: &Database) {
     let refused = database.query_bool(ORPHAN).await;
     assert!(
-        refused.as_ref().is_err_and(|it| it.contains("buyer")),
+        refused.as_ref().is_err_and(|error| error.contains("buyer")),
         "{refused:?}"
     );
 }

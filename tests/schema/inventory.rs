@@ -18,7 +18,7 @@ pub(super) fn omitted(report: &Value) -> Vec<String> {
     let items = report["inventory"]["items"]
         .as_array()
         .expect("an inventory");
-    let omitted = items.iter().filter(|it| it["disposition"] == "omitted");
+    let omitted = items.iter().filter(|item| item["disposition"] == "omitted");
     let mut lines = Vec::from_iter(omitted.map(|item| {
         ["kind", "name", "reason", "consequence"]
             .map(|key| item[key].as_str().expect(key))
@@ -56,7 +56,7 @@ async fn check_omissions(kind: Kind, script: &str, expected: &[&str]) {
     source.script(script).await;
     let planned = plan().run().await;
     assert_eq!(omitted(&planned.json()), expected);
-    let loses_rows = expected.iter().any(|it| it.ends_with(" rows"));
+    let loses_rows = expected.iter().any(|omission| omission.ends_with(" rows"));
     assert_eq!(planned.code, if loses_rows { 8 } else { 0 }, "{planned}");
 }
 
@@ -175,9 +175,9 @@ async fn another_locale_is_reported_for_a_copy_and_a_restore() {
             let checked = Sterna::new(env.dir.path(), &["check", from, to, "-o", "json"]);
             let checked = checked.ok().await.json();
             let checks = checked["checks"].as_array().expect("checks");
-            let found = checks.iter().find(|it| it["name"] == "locale");
+            let found = checks.iter().find(|check| check["name"] == "locale");
             assert_eq!(
-                found.map(|it| it["found"].to_string().contains("'sv'")),
+                found.map(|check| check["found"].to_string().contains("'sv'")),
                 differs.then_some(true),
                 "{checked:#}"
             );

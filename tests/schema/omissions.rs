@@ -20,7 +20,7 @@ fn reason<'a>(report: &'a Value, name: &str, consequence: &str) -> &'a Value {
         .as_array()
         .into_iter()
         .flatten();
-    let item = items.find(|it| it["name"] == name && it["consequence"] == consequence);
+    let item = items.find(|item| item["name"] == name && item["consequence"] == consequence);
     &item.unwrap_or_else(|| panic!("{name} is not listed: {report:#}"))["reason"]
 }
 
@@ -197,8 +197,10 @@ async fn definitions_that_affect_writes_are_one_decision() {
 
     let report = job.assess(&[]).await;
     let decisions = report["data"]["decisions"].as_array().expect("a list");
-    let blocking = decisions.iter().filter(|it| it["severity"] == "blocking");
-    let codes = Vec::from_iter(blocking.filter_map(|it| it["code"].as_str()));
+    let blocking = decisions
+        .iter()
+        .filter(|decision| decision["severity"] == "blocking");
+    let codes = Vec::from_iter(blocking.filter_map(|decision| decision["code"].as_str()));
     assert_eq!(codes, ["changed-results"], "{report}");
     job.enable_choices();
     job.run_job("clone", &[]).await.expect_ok();

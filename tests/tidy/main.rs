@@ -27,6 +27,12 @@ struct LayerRule {
 
 const LAYER_RULES: &[LayerRule] = &[
     LayerRule {
+        within: &[""],
+        except: &[],
+        forbidden: &["|it", "it|"],
+        reason: "name a closure's argument for what it is",
+    },
+    LayerRule {
         within: &["common/src/", "control/src/", "store/src/"],
         except: &[],
         forbidden: &[

@@ -74,7 +74,7 @@ async fn only_changed_rows_are_read_again() {
         assert_eq!(report["verified"], true, "{report:#}");
         assert_eq!(report["rows_verified"], 10_000, "{report:#}");
         let counts = finished.stderr.split("unchanged=").skip(1);
-        let counts = counts.filter_map(|it| it.split_whitespace().next()?.parse::<u32>().ok());
+        let counts = counts.filter_map(|text| text.split_whitespace().next()?.parse::<u32>().ok());
         assert_eq!(counts.sum::<u32>(), 9_940, "{finished}");
     }
 }

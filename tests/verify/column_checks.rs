@@ -26,7 +26,8 @@ async fn a_value_that_is_read_as_null_fails_clone_and_verify() {
         "postgres://reader:pw@{}",
         lossy.rsplit_once('@').expect("a user").1
     );
-    let [one, two, three] = ["1.db", "2.db", "3.db"].map(|it| format!("sqlite:{}", dir.file(it)));
+    let [one, two, three] =
+        ["1.db", "2.db", "3.db"].map(|name| format!("sqlite:{}", dir.file(name)));
     for (state, args) in [
         ("cdc", &["clone", &lossy, &one][..]),
         ("verify", &["verify", &lossy, &one]),

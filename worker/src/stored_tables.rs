@@ -112,7 +112,7 @@ pub(crate) fn unwritten_columns(table: &TablePlan, stored: &TableSchema) -> Vec<
     let is_unwritten = |column: &&Column| {
         !table
             .written()
-            .any(|it| it.name.eq_ignore_ascii_case(&column.name))
+            .any(|written| written.name.eq_ignore_ascii_case(&column.name))
     };
     stored
         .copied_columns()

@@ -103,7 +103,9 @@ pub async fn resolve_parent(name: &str, spec: &JobSpec, secrets: &Secrets) -> Re
     let schema = BackupSchema::read(&last.folder, &last.manifest)
         .await
         .map_err(|error| advise_full_backup(error.failure, spec))?;
-    let deferred = schema.deferred_tables().map(|it| it.source().full_name());
+    let deferred = schema
+        .deferred_tables()
+        .map(|table| table.source().full_name());
     let deferred = BTreeSet::from_iter(deferred);
     let mut outdated = last.manifest.table_changes.outdated.clone();
     if let [.., previous, _] = &chain[..]
@@ -115,8 +117,8 @@ pub async fn resolve_parent(name: &str, spec: &JobSpec, secrets: &Secrets) -> Re
             .map_err(|error| advise_full_backup(error.failure, spec))?;
         let changed = &earlier.cascaded_tables() ^ &schema.cascaded_tables();
         let changed = &changed - &last.manifest.table_changes.dropped;
-        let names = schema.tables.iter().map(|it| it.source().full_name());
-        outdated.extend(names.filter(|it| changed.contains(it)));
+        let names = schema.tables.iter().map(|table| table.source().full_name());
+        outdated.extend(names.filter(|name| changed.contains(name)));
     }
     Ok(ParentBackup {
         deferred: &deferred - &last.manifest.table_changes.dropped,

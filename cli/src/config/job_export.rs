@@ -49,7 +49,7 @@ pub fn export_job(args: &JobArgs, (spec, group): &JobDefinition) -> Result<Table
             section.insert(key.to_owned(), value);
         }
     }
-    job.retain(|_, value| value.as_table().is_none_or(|it| !it.is_empty()));
+    job.retain(|_, value| value.as_table().is_none_or(|section| !section.is_empty()));
     if let Some(GroupKind::Server(selection)) = group.as_ref().map(|group| &group.kind) {
         let section = section_mut(&mut job, "databases");
         section.insert("include".to_owned(), selection.include.clone().into());
@@ -69,7 +69,7 @@ fn option_keys(spec: &JobSpec) -> Vec<(&'static str, serde_json::Value)> {
         (
             "casts",
             spec.listed_casts()
-                .map(|it| json!({"from": it.from, "to": it.to}))
+                .map(|cast| json!({"from": cast.from, "to": cast.to}))
                 .collect(),
         ),
         ("time_zone", json!(spec.time_zone())),
@@ -134,7 +134,7 @@ fn to_toml(node: ConfigNode) -> Value {
         ConfigValue::Map(entries) => Value::Table(
             entries
                 .into_iter()
-                .map(|it| (it.key, to_toml(it.node)))
+                .map(|entry| (entry.key, to_toml(entry.node)))
                 .collect(),
         ),
     }
@@ -144,7 +144,7 @@ pub fn format_key(key: &str) -> String {
     let is_bare = !key.is_empty()
         && key
             .bytes()
-            .all(|it| it.is_ascii_alphanumeric() || it == b'_');
+            .all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
     if is_bare {
         key.to_owned()
     } else {

@@ -59,13 +59,13 @@ impl RepairPlan {
             if !keyed_tables.contains(&range.table) || !range.keys.is_empty() {
                 return Some(range);
             }
-            let confirmed = planned.listed.iter().filter(|it| {
+            let confirmed = planned.listed.iter().filter(|row| {
                 !matches!(
-                    it.class,
+                    row.class,
                     DifferenceKind::InFlight | DifferenceKind::Representation
                 )
             });
-            range.keys.extend(confirmed.map(|it| it.key_hash.clone()));
+            range.keys.extend(confirmed.map(|row| row.key_hash.clone()));
             (!range.keys.is_empty()).then_some(range)
         };
         self.ranges.iter().filter_map(request).collect()
@@ -145,7 +145,7 @@ pub fn read(path: &Path) -> Result<Vec<RepairPlan>> {
         if plan
             .group
             .as_ref()
-            .map_or(plans.len() > 1, |it| it.index >= it.members.len())
+            .map_or(plans.len() > 1, |group| group.index >= group.members.len())
         {
             return Err(wrong(format!(
                 "the plan of {} names no member of a group",

@@ -90,7 +90,7 @@ impl GroupStart<'_> {
         let is_recorded = before
             .members
             .iter()
-            .all(|job| submitted.members.iter().any(|it| it.uid == job.uid));
+            .all(|job| submitted.members.iter().any(|member| member.uid == job.uid));
         if before.is_completed() && is_recorded && !submitted.reported && template == submitted.spec
         {
             return Ok(());

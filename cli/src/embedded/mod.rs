@@ -521,7 +521,10 @@ async fn watch_job(
             progress.print_message(&hint);
         }
         // Report the end of a resync like the end of the copy.
-        in_sync &= !status.follow.iter().any(|it| it.running_resync().is_some());
+        in_sync &= !status
+            .follow
+            .iter()
+            .any(|follow| follow.running_resync().is_some());
         let synced = status.follow.as_ref().filter(|follow| follow.in_sync);
         let live = synced.filter(|_| status.phase == Phase::Following);
         if let (Some(follow), false) = (live, in_sync) {

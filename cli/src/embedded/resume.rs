@@ -59,7 +59,8 @@ pub(super) fn choose_start_action(
     // A resumed CDC job tries again to continue on the new source server.
     let can_fail_over =
         |failure: &Failure| failure.code == Code::SourceOther && before.follow.is_some();
-    let spoiled = failure.is_some_and(|it| spec.is_spoiled_by(it) && !can_fail_over(it));
+    let spoiled =
+        failure.is_some_and(|failure| spec.is_spoiled_by(failure) && !can_fail_over(failure));
     // No committed work is lost by starting over, and the user may have changed the source to fix
     // the error.
     let unfilled = before.partitions.committed == 0
@@ -71,7 +72,7 @@ pub(super) fn choose_start_action(
     // A newly accepted loss can require other definitions for the tables that the job has created.
     let needs_new_tables = spec.target_mode == TargetMode::Recreate
         && known.is_some_and(|known| known.accept != spec.accept)
-        && failure.is_some_and(|it| it.remedies().iter().any(Remedy::recreates_tables));
+        && failure.is_some_and(|failure| failure.remedies().iter().any(Remedy::recreates_tables));
     let other_mode = known.is_none_or(|known| known.target_mode != spec.target_mode);
     // Advice to repeat the command must not make its unchanged target mode drop the tables again.
     let starts_over = spec.is_destructive() && (other_mode || !failure.is_some_and(is_recoverable));
@@ -87,7 +88,7 @@ pub(super) fn choose_start_action(
         _ if known.is_some_and(|known| known.chain != spec.chain) => StartAction::Replace,
         _ if failure.is_some_and(|failure| spec.is_lost_backup(failure)) => StartAction::Replace,
         // An adoption that found no tables must not outlast its `--resync`.
-        _ if untouched && failure.is_some_and(|it| it.code == Code::TargetMissing) => {
+        _ if untouched && failure.is_some_and(|failure| failure.code == Code::TargetMissing) => {
             StartAction::Replace
         }
         _ if !same && (untouched || compares) => StartAction::Replace,

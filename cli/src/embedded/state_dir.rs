@@ -334,8 +334,9 @@ fn find_matching(
 fn resolve_default_dir(spec: &JobSpec, is_named: bool, is_group: bool) -> Result<PathBuf> {
     let own = default_path(&spec.source.url, &spec.target.url, is_group)?;
     let is_continued = |dir: &Path| {
-        read_metadata(dir)
-            .is_some_and(|it| it.is_group() == is_group && it.is_continued_by(spec, is_named))
+        read_metadata(dir).is_some_and(|metadata| {
+            metadata.is_group() == is_group && metadata.is_continued_by(spec, is_named)
+        })
     };
     if is_continued(&own) {
         return Ok(own);

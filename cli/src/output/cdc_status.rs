@@ -79,7 +79,7 @@ pub fn progress_fields(status: &JobStatus) -> Vec<String> {
     // The copy of the remaining partitions shows its own progress.
     if let Some(resync) = follow
         .running_resync()
-        .filter(|it| it.step != ResyncStep::Copying)
+        .filter(|resync| resync.step != ResyncStep::Copying)
     {
         let paused = (status.intent == Intent::Pause).then(|| "paused".to_owned());
         let parts = paused
@@ -169,7 +169,7 @@ pub fn status_lines(status: &JobStatus, total_changes: Option<u64>) -> Vec<Strin
     lines.extend(format_lag(follow).map(|lag| format!("lag         {lag}")));
     if follow.lag_ms.is_some() && follow.lag_bytes.is_some() {
         lines.push(format!("headroom    {}", format_headroom(follow)));
-        let earlier = total_changes.map_or(0, |it| it.saturating_sub(follow.applied.rows()));
+        let earlier = total_changes.map_or(0, |total| total.saturating_sub(follow.applied.rows()));
         let read = format_rates(&follow.read_per_second, earlier + follow.read.rows());
         lines.push(format!("read        {read}"));
         let applied = format_rates(&follow.applied_per_second, earlier + follow.applied.rows());

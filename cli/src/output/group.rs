@@ -8,9 +8,13 @@ use crate::output;
 
 pub fn render_members(members: &[JobStatus]) -> String {
     let rows = members.iter().map(|member| {
-        let lag_ms = match member.cutover.as_ref().and_then(|it| it.reverse.as_ref()) {
+        let lag_ms = match member
+            .cutover
+            .as_ref()
+            .and_then(|cutover| cutover.reverse.as_ref())
+        {
             Some(reverse) => reverse.lag_ms,
-            None => member.follow.as_ref().and_then(|it| it.lag_ms),
+            None => member.follow.as_ref().and_then(|follow| follow.lag_ms),
         };
         vec![
             member.job.clone(),
@@ -30,11 +34,11 @@ pub fn render_members(members: &[JobStatus]) -> String {
 
 fn describe_state(member: &JobStatus) -> String {
     let cutover = member.cutover.as_deref();
-    let reverse = cutover.and_then(|it| it.reverse.as_ref());
+    let reverse = cutover.and_then(|cutover| cutover.reverse.as_ref());
     if let Some(failure) = member
         .failure
         .as_ref()
-        .or(reverse.and_then(|it| it.failure.as_ref()))
+        .or(reverse.and_then(|reverse| reverse.failure.as_ref()))
     {
         return format!("[{}] {}", failure.code, failure.code.title());
     }
@@ -44,7 +48,7 @@ fn describe_state(member: &JobStatus) -> String {
         _ if member.phase.is_ended() => "-",
         _ if member.intent == Intent::Pause => "paused",
         _ if member.stalled.is_some() => "stalled",
-        _ if reverse.is_some_and(|it| !it.warnings.is_empty()) => "needs attention",
+        _ if reverse.is_some_and(|reverse| !reverse.warnings.is_empty()) => "needs attention",
         _ if member.phase != Phase::Following => "-",
         (_, Some(follow)) if follow.in_sync => "in sync",
         (_, Some(follow)) if follow.lag_bytes.is_some() => "catching up",

@@ -129,7 +129,7 @@ fn describe_rows(
 fn render_tables(status: &JobStatus) -> String {
     let rows = status.tables.iter().map(|table| {
         let state = status.state_of(table).filter(|_| !table.gone);
-        let verified = state.and_then(|it| it.rows_verified);
+        let verified = state.and_then(|state| state.rows_verified);
         vec![
             table.name.clone(),
             describe_rows(status, verified, table.rows_copied, output::format_count),

@@ -87,8 +87,10 @@ pub fn append(group: &mut OmissionScript, mut member: OmissionScript, job: Optio
         Some(job) => member
             .omissions
             .iter_mut()
-            .for_each(|it| it.reason.insert_str(0, &format!("{job}: "))),
-        None => member.omissions.retain(|it| !group.omissions.contains(it)),
+            .for_each(|omission| omission.reason.insert_str(0, &format!("{job}: "))),
+        None => member
+            .omissions
+            .retain(|omission| !group.omissions.contains(omission)),
     }
     group.omissions.extend(member.omissions);
 }

@@ -110,7 +110,7 @@ pub fn plan_constraints(plan: &Plan, spec: &JobSpec, existing: &[TableSchema]) -
     };
     for table in existing
         .iter()
-        .filter(|it| it.member != Some(PartitionRole::Leaf))
+        .filter(|table| table.member != Some(PartitionRole::Leaf))
     {
         for key in &table.foreign_keys {
             let named = TableSchema {
@@ -148,14 +148,15 @@ impl Planner<'_> {
         self.plan
             .table(no)
             .written()
-            .position(|it| names.alike(&it.name, &column.name))
+            .position(|written| names.alike(&written.name, &column.name))
     }
 
     /// Returns whether the terms read a column that rejects every row, which another finding reports.
     fn is_moot(&self, no: TableNo, table: &TableSchema, terms: &Terms) -> bool {
-        terms.columns(self.engine, table).into_iter().any(|it| {
-            let has_value = it.nullable || it.default.is_some() || it.generated.is_some();
-            !it.auto_increment && !has_value && self.written(no, it).is_none()
+        terms.columns(self.engine, table).into_iter().any(|column| {
+            let has_value =
+                column.nullable || column.default.is_some() || column.generated.is_some();
+            !column.auto_increment && !has_value && self.written(no, column).is_none()
         })
     }
 
@@ -164,15 +165,19 @@ impl Planner<'_> {
         let primary =
             Terms::from_columns(engine, &table.primary_key).with_table_clause(engine, table);
         let mut keys = vec![("primary key".to_owned(), primary, false)];
-        for index in table.indexes.iter().filter(|it| it.unique) {
+        for index in table.indexes.iter().filter(|index| index.unique) {
             // The connector reports an exclusion constraint as unchecked.
-            if index.native.iter().any(|it| it.contains("EXCLUDE USING ")) {
+            if index
+                .native
+                .iter()
+                .any(|native| native.contains("EXCLUDE USING "))
+            {
                 continue;
             }
             let compares_nulls = index
                 .native
                 .iter()
-                .any(|it| it.contains(" NULLS NOT DISTINCT"));
+                .any(|native| native.contains(" NULLS NOT DISTINCT"));
             let mut terms = Terms::from_index(engine, table, index);
             if index.native.is_none() && engine.facts().takes_any_value {
                 terms = terms.with_table_clause(engine, table);
@@ -183,8 +188,10 @@ impl Planner<'_> {
         // The keys of a partitioned table are those of its table partitions.
         let is_merged = self.spec.is_merged() && self.plan.table(no).form != CellForm::Native;
         for (name, terms, compares_nulls) in keys {
-            let is_numbered = table.columns.iter().any(|it| {
-                it.auto_increment && terms.has_key(engine, it) && self.written(no, it).is_none()
+            let is_numbered = table.columns.iter().any(|column| {
+                column.auto_increment
+                    && terms.has_key(engine, column)
+                    && self.written(no, column).is_none()
             });
             let is_stricter = keeps_rows || is_merged || (compares_nulls && subject.is_existing);
             if terms.keys.is_empty()
@@ -227,17 +234,18 @@ impl Planner<'_> {
         }
         let is_kept = |name: &String| {
             let target = table.target_column(name);
-            let found = target.and_then(|it| find_column(self.engine, subject.table, &it.name));
-            found.is_some_and(|it| {
-                is_integer(it)
-                    && it.generated.is_none()
-                    && terms.has_key(self.engine, it)
-                    && is_exact(it)
+            let found =
+                target.and_then(|column| find_column(self.engine, subject.table, &column.name));
+            found.is_some_and(|column| {
+                is_integer(column)
+                    && column.generated.is_none()
+                    && terms.has_key(self.engine, column)
+                    && is_exact(column)
             }) && table.source.column(name).is_some_and(is_integer)
         };
-        let indexes = table.source.indexes.iter().filter(|it| it.unique);
+        let indexes = table.source.indexes.iter().filter(|index| index.unique);
         indexes
-            .map(|index| Vec::from_iter(index.columns.iter().map(|it| it.name.clone())))
+            .map(|index| Vec::from_iter(index.columns.iter().map(|column| column.name.clone())))
             .chain([table.source.primary_key.clone()])
             .any(|key| !key.is_empty() && key.iter().all(is_kept))
     }
@@ -245,14 +253,14 @@ impl Planner<'_> {
     /// Returns whether distinct source values of the written column `at` may be equal on the target.
     fn may_merge(&self, table: &TablePlan, at: usize) -> bool {
         let row = table.rows().copied_columns().nth(at);
-        let Some(source) = row.and_then(|it| table.source_column(it)) else {
+        let Some(source) = row.and_then(|column| table.source_column(column)) else {
             return true;
         };
         let is_changed = table.columns.get(at).is_some_and(|verdict| {
             verdict.is_converted()
                 || verdict.verdict == Fidelity::Lossy
                 || verdict.loses_values()
-                || verdict.losses.iter().any(|it| match it.loss {
+                || verdict.losses.iter().any(|possible| match possible.loss {
                     Loss::NumberRange => !is_integer(source),
                     loss => matches!(loss, Loss::TextLength | Loss::RowIdentity),
                 })
@@ -263,7 +271,8 @@ impl Planner<'_> {
         let cast = mapping::find_source_cast(self.spec, None, &source.name, source);
         // Engines disagree about the letters that differ only in case.
         let is_folded = self.plan.source.engine != self.engine
-            && (table.written().nth(at)).is_some_and(|it| self.engine.dialect().folds_case(it));
+            && (table.written().nth(at))
+                .is_some_and(|column| self.engine.dialect().folds_case(column));
         is_changed
             || is_folded
             || table
@@ -297,7 +306,7 @@ impl Planner<'_> {
             .table
             .columns
             .iter()
-            .filter(|it| it.generated.is_some())
+            .filter(|column| column.generated.is_some())
         {
             let id = self.add(
                 no,
@@ -342,8 +351,8 @@ impl Planner<'_> {
             is_existing: false,
         };
         let numbered = || (0u32..).map(TableNo).zip(&plan.tables);
-        let numbers = BTreeMap::from_iter(numbered().map(|(no, it)| (it.target.place(), no)));
-        let targets = Vec::from_iter(plan.tables.iter().map(|it| &it.target));
+        let numbers = BTreeMap::from_iter(numbered().map(|(no, table)| (table.target.place(), no)));
+        let targets = Vec::from_iter(plan.tables.iter().map(|table| &table.target));
         let parents = ParentTableIndex::among(&targets);
         for (no, child) in numbered() {
             for key in &child.target.foreign_keys {
@@ -354,7 +363,7 @@ impl Planner<'_> {
                 let lost = lost_columns(plan, plan.table(parent));
                 if lost
                     .iter()
-                    .any(|it| key.references_columns.contains(&it.column))
+                    .any(|lost| key.references_columns.contains(&lost.column))
                 {
                     self.add_foreign_key(subject(no), key, Some(subject(parent)));
                 }
@@ -369,7 +378,7 @@ impl Planner<'_> {
         parent: Option<Subject<'_>>,
     ) {
         let (engine, terms) = (self.engine, Terms::from_columns(self.engine, &key.columns));
-        let parent_no = parent.and_then(|it| it.planned);
+        let parent_no = parent.and_then(|parent| parent.planned);
         let Some(no) = child
             .planned
             .or(parent_no.filter(|_| !self.spec.shares_tables()))
@@ -424,7 +433,10 @@ impl Planner<'_> {
         );
         let constraint = &mut self.result.constraints[id];
         constraint.key_set = key_set;
-        constraint.compares_nulls = key.native.iter().any(|it| it.contains(") MATCH FULL"));
+        constraint.compares_nulls = key
+            .native
+            .iter()
+            .any(|native| native.contains(") MATCH FULL"));
         constraint.reference = child.planned.and(parent_no).map(|no| (key.clone(), no));
     }
 
@@ -447,7 +459,7 @@ impl Planner<'_> {
             query
                 .inputs
                 .iter()
-                .map(|(it, _)| quoted(self.engine, &it.name)),
+                .map(|(column, _)| quoted(self.engine, &column.name)),
         );
         let is_local = terms.condition.is_empty()
             && self.result.constraints[constraint].kind != ConstraintKind::Type
@@ -475,7 +487,7 @@ impl Planner<'_> {
         terms: &Terms,
     ) -> Result<(RowQuery, Vec<usize>), String> {
         let planned = subject.planned.map(|no| self.plan.table(no));
-        if planned.is_some_and(|it| it.form == CellForm::Native) {
+        if planned.is_some_and(|table| table.form == CellForm::Native) {
             return Err("a partitioned table is copied unconverted within one engine".to_owned());
         }
         let rows = Vec::from_iter(
@@ -494,7 +506,7 @@ impl Planner<'_> {
         for column in terms.columns(self.engine, subject.table) {
             let position = match subject.planned {
                 Some(no) => self.written(no, column),
-                None => rows.iter().position(|it| it.name == column.name),
+                None => rows.iter().position(|other| other.name == column.name),
             };
             let column = with_collation(self.engine, subject.table, column);
             if let Some(at) = position.filter(|at| *at < rows.len()) {
@@ -522,8 +534,8 @@ impl Planner<'_> {
             ..
         } = &mut self.result;
         let probes = Vec::from_iter(copied.values_mut().chain(stored.values_mut()).flatten());
-        let remote = probes.iter().filter(|it| !it.is_local);
-        let remote = BTreeSet::from_iter(remote.map(|it| constraints[it.constraint].key_set));
+        let remote = probes.iter().filter(|probe| !probe.is_local);
+        let remote = BTreeSet::from_iter(remote.map(|probe| constraints[probe.constraint].key_set));
         for probe in probes {
             probe.is_local = !remote.contains(&constraints[probe.constraint].key_set);
         }
@@ -549,7 +561,7 @@ fn with_parent_types(
         let own = table
             .columns
             .iter_mut()
-            .find(|it| engine.facts().names.alike(&it.name, own));
+            .find(|column| engine.facts().names.alike(&column.name, own));
         if let Some((own, other)) = own.zip(find_column(engine, parent, other)) {
             let other = with_collation(engine, parent, other);
             // The parent's length or precision would shorten a value until it matches.

@@ -51,7 +51,7 @@ impl ConvertedRow {
     fn select<'a>(&'a self, positions: &'a [usize]) -> impl Iterator<Item = &'a Cell> {
         positions
             .iter()
-            .filter_map(move |at| Some(&self.cells.iter().find(|it| it.0 == *at)?.1))
+            .filter_map(move |at| Some(&self.cells.iter().find(|cell| cell.0 == *at)?.1))
     }
 
     /// Adds the name of a merge's source to the description of the row.
@@ -61,13 +61,13 @@ impl ConvertedRow {
 
     pub fn values<'a>(&'a self, positions: &'a [usize]) -> Vec<Option<&'a [u8]>> {
         self.select(positions)
-            .map(|it| it.value.as_deref())
+            .map(|cell| cell.value.as_deref())
             .collect()
     }
 
     pub fn fit(&self, positions: &[usize]) -> Fit {
         self.select(positions)
-            .map(|it| it.fit)
+            .map(|cell| cell.fit)
             .max()
             .unwrap_or_default()
     }
@@ -84,7 +84,7 @@ impl ConvertedRow {
         let values: Option<Vec<String>> = self.select(positions).map(quote).collect();
         Example {
             key: self.key.clone(),
-            value: values.map(|it| it.join(", ")),
+            value: values.map(|values| values.join(", ")),
         }
     }
 }
@@ -157,10 +157,10 @@ impl<'a> RowConverter<'a> {
             let written = transform
                 .detect_losses(no, row.cells)
                 .ok()
-                .and_then(|it| it.written);
+                .and_then(|detected| detected.written);
             let problems = self.pipeline.problems(no, row).into_iter();
             let fit = problems
-                .map(|it| self.fit_despite(no, it))
+                .map(|problem| self.fit_despite(no, problem))
                 .max()
                 .unwrap_or_default();
             let value = written.map(Cow::into_owned);
@@ -194,14 +194,14 @@ impl<'a> RowConverter<'a> {
         let is_accepted = if loss == Loss::TypeCast {
             // The plan of an assessment accepts every cast.
             let (name, column) = (table.source.full_name(), table.source_name(&verdict.column));
-            spec.accept
-                .iter()
-                .any(|it| !it.is_implied() && it.covers(loss, &name, column))
+            spec.accept.iter().any(|acceptance| {
+                !acceptance.is_implied() && acceptance.covers(loss, &name, column)
+            })
         } else {
             verdict
                 .losses
                 .iter()
-                .any(|it| it.loss == loss && it.accepted)
+                .any(|possible| possible.loss == loss && possible.accepted)
         };
         match loss {
             _ if is_accepted => Fit::Written,

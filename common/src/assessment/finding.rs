@@ -99,7 +99,7 @@ impl Resolution {
             Self::Encoding(names) => spec.rule_mut(table).column_mut(column).encoding = Some(names),
             Self::Drop => {
                 let rule = spec.rule_mut(table);
-                rule.columns.retain(|it| it.column != column);
+                rule.columns.retain(|rule| rule.column != column);
                 rule.column_mut(column).drop = true;
             }
             Self::Computed {

@@ -23,14 +23,16 @@ pub(crate) fn group_findings(
     plan: &Plan,
     findings: &mut [Finding],
 ) -> Vec<Decision> {
-    let columns = BTreeMap::from_iter(ColumnPair::in_plan(plan).map(|it| (it.name(), it)));
+    let columns =
+        BTreeMap::from_iter(ColumnPair::in_plan(plan).map(|column| (column.name(), column)));
     let (mut retyped, mut settings) = (Vec::new(), Vec::new());
     for finding in findings.iter_mut() {
         let Some(column) = columns.get(&finding.subject()) else {
             continue;
         };
-        let is_retyped =
-            |it: &mut Resolution| changes_family(it, &column.target.canonical, plan.target.engine);
+        let is_retyped = |resolution: &mut Resolution| {
+            changes_family(resolution, &column.target.canonical, plan.target.engine)
+        };
         if spec.makes_tables()
             && let Some(resolution) = finding.resolution.take_if(is_retyped)
         {
@@ -53,51 +55,53 @@ pub(crate) fn group_findings(
     let advice = "the application then reads every value of these columns as that type";
 
     let search = search_indexes(spec, plan, findings);
-    let is_superseded = |it: &Finding| {
-        it.resolution.is_none()
+    let is_superseded = |finding: &Finding| {
+        finding.resolution.is_none()
             && search
                 .iter()
-                .any(|search| search.subjects.contains(&it.table))
+                .any(|search| search.subjects.contains(&finding.table))
     };
     let mut groups: BTreeMap<_, Vec<&Finding>> = BTreeMap::new();
-    for it in findings.iter().filter(|it| !is_superseded(it)) {
-        let is_open = it.resolution.is_none();
-        if !is_open || it.choice.is_some() || it.needs_decision() {
+    for finding in findings.iter().filter(|finding| !is_superseded(finding)) {
+        let is_open = finding.resolution.is_none();
+        if !is_open || finding.choice.is_some() || finding.needs_decision() {
             let kind = (
-                it.severity,
-                it.code,
+                finding.severity,
+                finding.code,
                 is_open,
-                is_open && it.choice.is_none(),
+                is_open && finding.choice.is_none(),
             );
-            groups.entry(kind).or_default().push(it);
+            groups.entry(kind).or_default().push(finding);
         }
     }
-    let decisions = groups.values().filter_map(|it| decide(it, &columns));
+    let decisions = groups.values().filter_map(|group| decide(group, &columns));
     decisions
         .chain(search)
-        .chain(retyping.map(|it| it.with_choice(settings, advice)))
+        .chain(retyping.map(|decision| decision.with_choice(settings, advice)))
         .collect()
 }
 
 /// Combines findings with the same code that all have a fix, only a choice, or neither.
 fn decide(group: &[&Finding], columns: &BTreeMap<String, ColumnPair<'_>>) -> Option<Decision> {
     let first = group.first()?;
-    let mut subjects = Vec::from_iter(group.iter().map(|it| it.subject()));
+    let mut subjects = Vec::from_iter(group.iter().map(|finding| finding.subject()));
     subjects.dedup();
-    let mut settings = Vec::from_iter(group.iter().filter_map(|it| {
+    let mut settings = Vec::from_iter(group.iter().filter_map(|finding| {
         Some(JobSetting::for_finding(
-            it,
-            it.resolution.as_ref().or(it.choice.as_ref())?,
+            finding,
+            finding.resolution.as_ref().or(finding.choice.as_ref())?,
         ))
     }));
     if let (GEOMETRY_AS_BYTES, Some(Resolution::Cast(to))) = (first.code, &first.choice) {
-        let columns = subjects.iter().filter_map(|it| columns.get(it).copied());
+        let columns = subjects
+            .iter()
+            .filter_map(|subject| columns.get(subject).copied());
         settings = casts_by_type(&Vec::from_iter(columns), to);
     }
     let description = match first.code.parse() {
         // These descriptions differ mostly in their columns' types.
         Ok(Accepted::Conversion(loss)) if group.len() > 1 => loss.title().to_owned(),
-        _ => join_distinct(group.iter().map(|it| it.description.as_str())),
+        _ => join_distinct(group.iter().map(|finding| finding.description.as_str())),
     };
     let mut decision = Decision::new(first.code, subjects, description)?;
     decision.severity = first.severity;
@@ -114,14 +118,14 @@ fn decide(group: &[&Finding], columns: &BTreeMap<String, ColumnPair<'_>>) -> Opt
         (Some(_), _) => decision.with_fix(settings, ""),
         (None, _) => decision.with_choice(
             settings,
-            join_distinct(group.iter().map(|it| it.advice.as_str())),
+            join_distinct(group.iter().map(|finding| finding.advice.as_str())),
         ),
     })
 }
 
 fn join_distinct<'a>(texts: impl Iterator<Item = &'a str>) -> String {
     let mut distinct = Vec::new();
-    for text in texts.flat_map(|it| it.split("; ")) {
+    for text in texts.flat_map(|text| text.split("; ")) {
         if distinct.len() < TEXTS_MAX && !distinct.contains(&text) {
             distinct.push(text);
         }

@@ -47,9 +47,9 @@ pub fn plan_assessment(
     let mut plan = plan::build_plan(catalog, &one_time_copy(spec), seed, slots)?;
     plan.strategy.table_groups = Default::default();
     // In canonical form, a partitioned table would repeat the rows of its table partitions.
-    for table in plan.tables.iter_mut().filter(|it| {
-        it.source.member.is_none()
-            || (spec.is_merged() && it.source.member == Some(PartitionRole::Leaf))
+    for table in plan.tables.iter_mut().filter(|table| {
+        table.source.member.is_none()
+            || (spec.is_merged() && table.source.member == Some(PartitionRole::Leaf))
     }) {
         table.form = CellForm::Canonical;
     }
@@ -176,7 +176,9 @@ impl TrialPlanner<'_> {
             ));
         }
         // A job file cannot name a column whose name is empty.
-        if self.plan_table(&reduced).is_err() || findings.iter().any(|it| it.column.is_empty()) {
+        if self.plan_table(&reduced).is_err()
+            || findings.iter().any(|finding| finding.column.is_empty())
+        {
             let mut advice = "the table is not copied, and its rows were not scanned".to_owned();
             if !failure.fixes.is_empty() {
                 advice += &format!("; or: {}", failure.fixes.join("; "));
@@ -211,7 +213,12 @@ pub fn make_scannable(catalog: &Catalog, given: &JobSpec) -> Result<ScannableJob
             findings,
         });
     }
-    let existing = TableIndex::new(catalog.there.as_ref().map_or(&[][..], |it| &it.tables));
+    let existing = TableIndex::new(
+        catalog
+            .there
+            .as_ref()
+            .map_or(&[][..], |existing| &existing.tables),
+    );
     let (source, target) = (&catalog.source, &catalog.target);
     for InspectedTable { schema: table, .. } in &catalog.tables {
         let named = naming::target_table_ref(&spec, table, source.engine, target.engine);

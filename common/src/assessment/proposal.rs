@@ -45,7 +45,10 @@ impl Proposal {
     fn try_decision(&self, catalog: &Catalog, decision: &mut Decision) -> Option<(Proposal, bool)> {
         let first = decision.settings.first()?.clone();
         let mut spec = self.spec.clone();
-        decision.settings.iter().for_each(|it| it.apply(&mut spec));
+        decision
+            .settings
+            .iter()
+            .for_each(|setting| setting.apply(&mut spec));
         let trial = match Proposal::new(catalog, spec) {
             Ok(trial) => trial,
             Err(failure) => {

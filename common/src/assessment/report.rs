@@ -39,15 +39,19 @@ pub fn collect_findings(
     for table in &plan.tables {
         let name = table.source.full_name();
         let verdict = scanned.get(&name);
-        let problems = verdict.map_or(&[][..], |it| &it.problems);
+        let problems = verdict.map_or(&[][..], |verdict| &verdict.problems);
         findings.extend(table_findings(spec, &plan, table, problems));
-        let violations = verdict.map_or(&[][..], |it| &it.violations);
+        let violations = verdict.map_or(&[][..], |verdict| &verdict.violations);
         findings.extend(constraint_findings(spec, &name, violations));
     }
     if spec.makes_tables() {
         extend_to_foreign_keys(&plan, &mut findings);
     }
-    let rows_of = |name: &str| scanned.get(name).map_or(0, |it| it.at_source.rows);
+    let rows_of = |name: &str| {
+        scanned
+            .get(name)
+            .map_or(0, |verdict| verdict.at_source.rows)
+    };
     findings.extend(find_differences(&plan, existing, rows_of, |name| {
         !reduced.chooses(name) || reduced.excludes(name)
     }));
@@ -76,7 +80,7 @@ fn table_findings(
     let problems_of = |column: &str| {
         problems
             .iter()
-            .find(|it| it.column == column)
+            .find(|found| found.column == column)
             .cloned()
             .unwrap_or_default()
     };
@@ -121,12 +125,14 @@ fn table_findings(
 
 /// Returns the first resolution, but a unit only if the values allow no other.
 fn best_resolution(resolutions: Vec<Resolution>) -> Option<Resolution> {
-    let is_unit =
-        |it: &Resolution| matches!(it, Resolution::StoredAs(form) if form.unit_ns().is_some());
-    let units = resolutions.iter().filter(|it| is_unit(it)).count();
+    let is_unit = |resolution: &Resolution| matches!(resolution, Resolution::StoredAs(form) if form.unit_ns().is_some());
+    let units = resolutions
+        .iter()
+        .filter(|resolution| is_unit(resolution))
+        .count();
     resolutions
         .into_iter()
-        .find(|it| units == 1 || !is_unit(it))
+        .find(|resolution| units == 1 || !is_unit(resolution))
 }
 
 fn counted_finding(subject: (&str, &str), entry: ProblemCount) -> Finding {
@@ -223,7 +229,10 @@ impl AssessedColumn<'_> {
 
     /// Adds the values that the column's conversion cannot keep, which no other type resolves.
     fn explain_conversion(&self, mut finding: Finding) -> Finding {
-        let inexact = self.verdict.converter().and_then(|it| it.inexact_values());
+        let inexact = self
+            .verdict
+            .converter()
+            .and_then(|converter| converter.inexact_values());
         if let Some((values, effect)) = inexact
             && finding.code == Loss::NumberRange.code()
         {
@@ -237,8 +246,9 @@ impl AssessedColumn<'_> {
     /// Leaves it to the user whether a number becomes text, which changes the results of queries.
     fn ask_before_text(&self, mut finding: Finding) -> Finding {
         let is_number = self.target.stored_as == Some(StoredForm::Number);
-        let makes_text = |it: &mut Resolution| {
-            is_number && matches!(it, Resolution::Cast(to) if is_text_type_name(to.as_str()))
+        let makes_text = |resolution: &mut Resolution| {
+            is_number
+                && matches!(resolution, Resolution::Cast(to) if is_text_type_name(to.as_str()))
         };
         let Some(cast) = finding.resolution.take_if(makes_text) else {
             return finding;
@@ -255,12 +265,12 @@ impl AssessedColumn<'_> {
                 .spec
                 .accept
                 .iter()
-                .any(|it| it.covers(loss, self.name, &self.source.name)),
+                .any(|acceptance| acceptance.covers(loss, self.name, &self.source.name)),
             _ => self
                 .verdict
                 .losses
                 .iter()
-                .any(|it| it.loss == loss && it.accepted),
+                .any(|possible| possible.loss == loss && possible.accepted),
         }
     }
 
@@ -271,11 +281,12 @@ impl AssessedColumn<'_> {
     }
 
     fn needs_unit(&self) -> bool {
-        let is_number =
-            |it: &Column| it.canonical == T::Numeric || it.canonical.rounds_to(&T::Numeric);
-        let is_temporal = |engine: Engine, it: &Column| {
-            let special = engine.dialect().values().special_type(it);
-            it.canonical.is_dated() || special == Some(SpecialType::Duration)
+        let is_number = |column: &Column| {
+            column.canonical == T::Numeric || column.canonical.rounds_to(&T::Numeric)
+        };
+        let is_temporal = |engine: Engine, column: &Column| {
+            let special = engine.dialect().values().special_type(column);
+            column.canonical.is_dated() || special == Some(SpecialType::Duration)
         };
         (is_number(self.source) && is_temporal(self.plan.target.engine, self.target))
             || (is_temporal(self.plan.source.engine, self.source) && is_number(self.target))
@@ -305,7 +316,11 @@ impl AssessedColumn<'_> {
             );
         }
         let has_zero_default = matches!(&self.source.default, Some(ColumnDefault::Literal(text)) if is_all_zero_date(text.as_bytes()));
-        let prefers_null = self.spec.accept.iter().any(|it| it.loss == Loss::ZeroDate);
+        let prefers_null = self
+            .spec
+            .accept
+            .iter()
+            .any(|acceptance| acceptance.loss == Loss::ZeroDate);
         let is_lost =
             has_zero_default && self.target.canonical.is_dated() && writer.has_infinite_dates();
         (is_lost && !prefers_null).then(|| Finding {
@@ -339,9 +354,9 @@ fn extend_to_foreign_keys(plan: &Plan, findings: &mut Vec<Finding>) {
             }
         }
     }
-    let retypes = |it: &&Finding| {
+    let retypes = |finding: &&Finding| {
         matches!(
-            it.resolution,
+            finding.resolution,
             Some(Resolution::Cast(_) | Resolution::StoredAs(_))
         )
     };

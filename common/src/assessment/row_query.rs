@@ -78,7 +78,10 @@ impl Terms {
             (Some(partial), None) => partial.columns.iter().map(key).collect(),
             (None, None) => index.columns.iter().map(key).collect(),
         };
-        let condition = index.partial.as_ref().map(|it| it.condition.clone());
+        let condition = index
+            .partial
+            .as_ref()
+            .map(|partial| partial.condition.clone());
         Terms {
             condition: condition.unwrap_or_default(),
             keys,
@@ -93,9 +96,12 @@ impl Terms {
             .flat_map(|ddl| list_items(engine, ddl))
         {
             let tokens = outer_tokens(engine, item);
-            let is_named = tokens.first().is_some_and(|it| it.is_keyword("constraint"));
+            let is_named = tokens
+                .first()
+                .is_some_and(|token| token.is_keyword("constraint"));
             let kind = tokens.get(if is_named { 2 } else { 0 });
-            if !kind.is_some_and(|it| it.is_keyword("primary") || it.is_keyword("unique")) {
+            if !kind.is_some_and(|token| token.is_keyword("primary") || token.is_keyword("unique"))
+            {
                 continue;
             }
             let columns = list_items(engine, item).into_iter().filter_map(|key| {
@@ -154,7 +160,7 @@ pub(super) fn find_column<'a>(
     table
         .columns
         .iter()
-        .find(|it| engine.facts().names.alike(&it.name, name))
+        .find(|column| engine.facts().names.alike(&column.name, name))
 }
 
 /// Returns the column with the collation that a dynamically typed engine states only in its DDL.
@@ -166,8 +172,10 @@ pub(super) fn with_collation(engine: Engine, table: &TableSchema, column: &Colum
         .filter(|_| engine.facts().takes_any_value);
     for item in list_items(engine, ddl.unwrap_or_default()) {
         let tokens = outer_tokens(engine, item);
-        if tokens.first().is_some_and(|it| it.value() == column.name)
-            && let Some(pair) = tokens.windows(2).find(|it| it[0].is_keyword("collate"))
+        if tokens
+            .first()
+            .is_some_and(|token| token.value() == column.name)
+            && let Some(pair) = tokens.windows(2).find(|pair| pair[0].is_keyword("collate"))
         {
             column.collation = Some(pair[1].value());
         }
@@ -203,8 +211,8 @@ fn list_items(engine: Engine, sql: &str) -> Vec<&str> {
 fn outer_tokens(engine: Engine, sql: &str) -> Vec<Token<'_>> {
     let tokens = engine.syntax().tokens(sql);
     tokens
-        .filter(|it| {
-            it.depth == 0 && !matches!(it.kind, TokenKind::Whitespace | TokenKind::Comment)
+        .filter(|token| {
+            token.depth == 0 && !matches!(token.kind, TokenKind::Whitespace | TokenKind::Comment)
         })
         .collect()
 }
@@ -218,12 +226,13 @@ fn parse_keys(engine: Engine, table: &TableSchema, definition: &str) -> Vec<Stri
             let follows_value = before.kind != TokenKind::Symbol || before.is_symbol(')');
             ["asc", "desc", "nulls", "autoincrement"]
                 .iter()
-                .any(|it| token.is_keyword(it))
+                .any(|keyword| token.is_keyword(keyword))
                 || (follows_value && token.text.ends_with("_ops"))
         };
         let tokens = &tokens[..(1..tokens.len()).find(is_option).unwrap_or(tokens.len())];
         let (first, last) = (tokens.first()?, tokens.last()?);
-        let column = find_column(engine, table, &first.value()).map(|it| quoted(engine, &it.name));
+        let column =
+            find_column(engine, table, &first.value()).map(|column| quoted(engine, &column.name));
         let rest = &key[first.end()..last.end()];
         Some(
             match (column, rest.trim_matches(['(', ')']).parse::<u32>()) {

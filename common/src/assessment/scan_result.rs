@@ -128,7 +128,7 @@ impl ColumnProblems {
     ) {
         let known = self
             .problems
-            .binary_search_by_key(&problem, |it| it.problem);
+            .binary_search_by_key(&problem, |known| known.problem);
         let index = known.unwrap_or_else(|index| {
             self.problems.insert(
                 index,
@@ -150,7 +150,7 @@ impl ColumnProblems {
 /// Adds the problems of another range of the same table.
 pub fn merge_problems(total: &mut Vec<ColumnProblems>, range: Vec<ColumnProblems>) {
     for found in range {
-        let Some(known) = total.iter_mut().find(|it| it.column == found.column) else {
+        let Some(known) = total.iter_mut().find(|known| known.column == found.column) else {
             total.push(found);
             continue;
         };
@@ -159,7 +159,7 @@ pub fn merge_problems(total: &mut Vec<ColumnProblems>, range: Vec<ColumnProblems
         } else if !found.problems.is_empty() {
             known
                 .resolutions
-                .retain(|it| found.resolutions.contains(it));
+                .retain(|resolution| found.resolutions.contains(resolution));
         }
         for entry in found.problems {
             known.add(entry.problem, entry.count, entry.examples);

@@ -64,7 +64,7 @@ impl ColumnLimits {
         let verdict = table.columns.get(no);
         let source = table
             .source_column(row)
-            .filter(|_| verdict.is_none_or(|it| it.encoding.is_none()));
+            .filter(|_| verdict.is_none_or(|verdict| verdict.encoding.is_none()));
         let writer = plan.target.engine.dialect().values();
         let mut keys = table.target.indexes.iter().flat_map(|index| &index.columns);
         let is_indexed = table.target.primary_key.contains(&target.name)
@@ -72,10 +72,10 @@ impl ColumnLimits {
         let is_same_engine = plan.source.engine == plan.target.engine;
         ColumnLimits {
             is_required: !target.nullable,
-            is_cast_by_server: verdict.is_some_and(|it| it.verdict == Fidelity::Lossy),
+            is_cast_by_server: verdict.is_some_and(|verdict| verdict.verdict == Fidelity::Lossy),
             needs_utf8: is_same_engine
                 && !plan.target.has_unknown_encoding
-                && source.is_some_and(|it| mapping::has_unknown_encoding(&plan.source, it))
+                && source.is_some_and(|column| mapping::has_unknown_encoding(&plan.source, column))
                 && !matches!(target.canonical, T::Bytes { .. }),
             storage: writer.storage_limits(target),
             key_bytes_max: { plan.target.engine.facts().keys.entry_bytes_max }
@@ -136,7 +136,7 @@ impl Pipeline {
                 .and_then(|no| table.columns.get(no as usize));
             Some(context.decoders?(
                 column,
-                verdict.map_or(&[], |it| &it.losses),
+                verdict.map_or(&[], |verdict| &verdict.losses),
             ))
         };
         let columns = table
@@ -173,8 +173,8 @@ impl Pipeline {
                 .map(|(cell, decode)| cell.map(decode)),
         );
         visit(&DecodedRow {
-            cells: &Vec::from_iter(decoded.iter().map(|it| Some(&it.as_ref()?.0[..]))),
-            losses: &Vec::from_iter(decoded.iter().map(|it| it.as_ref()?.1)),
+            cells: &Vec::from_iter(decoded.iter().map(|cell| Some(&cell.as_ref()?.0[..]))),
+            losses: &Vec::from_iter(decoded.iter().map(|cell| cell.as_ref()?.1)),
         })
     }
 
@@ -255,7 +255,7 @@ impl Candidate {
             self.pipeline
                 .problems(0, row)
                 .iter()
-                .all(|it| it.is_warning())
+                .all(|problem| problem.is_warning())
                 && self.is_plausible(row)
         })
     }
@@ -270,7 +270,7 @@ impl Candidate {
             .transform
             .detect_losses(0, row.cells)
             .ok()
-            .and_then(|it| it.written);
+            .and_then(|detected| detected.written);
         let date = written.and_then(|cell| date_parts(&cell));
         row.cells[0] == Some(b"0") || date.is_some_and(|(year, ..)| PLAUSIBLE_YEARS.contains(&year))
     }
@@ -404,17 +404,20 @@ impl<'a> Scanner<'a> {
             table
                 .rows()
                 .copied_columns()
-                .map(|it| table.source_name(&it.name)),
+                .map(|column| table.source_name(&column.name)),
         );
         let columns = self
             .columns
             .into_iter()
             .map(|(no, (found, candidates))| ColumnProblems {
                 column: names[no].to_owned(),
-                resolutions: candidates.into_iter().map(|it| it.resolution).collect(),
+                resolutions: candidates
+                    .into_iter()
+                    .map(|candidate| candidate.resolution)
+                    .collect(),
                 ..found
             });
-        let filter = Some(self.filter).filter(|it| !it.problems.is_empty());
+        let filter = Some(self.filter).filter(|filter| !filter.problems.is_empty());
         let mut found = Vec::from_iter(columns.chain(filter));
         merge_problems(&mut found, self.evidence.finish());
         found

@@ -42,7 +42,7 @@ pub(super) fn find_differences(
     }
     for table in existing
         .iter()
-        .filter(|it| it.member != Some(PartitionRole::Leaf))
+        .filter(|table| table.member != Some(PartitionRole::Leaf))
     {
         let name = table.full_name();
         if !matched.contains(&table.place()) && !is_excluded(&name) {
@@ -76,7 +76,7 @@ fn compare_columns(
         Vec::new(),
     );
     for target in found.columns.iter().filter(|column| !column.is_implicit) {
-        let is_same = |it: &&Column| engine.facts().names.alike(&it.name, &target.name);
+        let is_same = |column: &&Column| engine.facts().names.alike(&column.name, &target.name);
         let declared = parse_canonical_type(engine, &target.native_type);
         let Some(column) = source.columns.iter().find(is_same) else {
             findings.push(extra_column(&name, (found, target), declared, rows));
@@ -107,7 +107,8 @@ fn compare_columns(
 }
 
 fn is_same_kind(left: &T, right: &T) -> bool {
-    let is_timestamp = |it: &T| matches!(it, T::DateTime { .. } | T::Timestamp { .. });
+    let is_timestamp =
+        |canonical: &T| matches!(canonical, T::DateTime { .. } | T::Timestamp { .. });
     std::mem::discriminant(left) == std::mem::discriminant(right)
         || (is_timestamp(left) && is_timestamp(right))
 }
@@ -174,7 +175,7 @@ fn extra_column(
 fn keys(table: &TableSchema) -> BTreeSet<String> {
     let list = |names: &[String]| {
         Vec::from_iter(BTreeSet::from_iter(
-            names.iter().map(|it| it.to_lowercase()),
+            names.iter().map(|name| name.to_lowercase()),
         ))
         .join(", ")
     };
@@ -183,12 +184,12 @@ fn keys(table: &TableSchema) -> BTreeSet<String> {
             .indexes
             .iter()
             .filter(|index| index.unique)
-            .map(
-                |index| match Vec::from_iter(index.columns.iter().map(|it| it.name.clone())) {
+            .map(|index| {
+                match Vec::from_iter(index.columns.iter().map(|column| column.name.clone())) {
                     names if names.is_empty() => format!("unique index {}", index.name),
                     names => format!("unique key ({})", list(&names)),
-                },
-            );
+                }
+            });
     let primary = (!table.primary_key.is_empty())
         .then(|| format!("unique key ({})", list(&table.primary_key)));
     let foreign = |key: &ForeignKey| {
@@ -209,14 +210,14 @@ fn compare_constraints(name: &str, source: &TableSchema, target: &TableSchema) -
     let checks = target
         .checks
         .iter()
-        .filter(|check| source.checks.iter().all(|it| it.name != check.name));
+        .filter(|check| source.checks.iter().all(|other| other.name != check.name));
     let added = theirs
         .difference(&ours)
         .cloned()
         .chain(checks.map(|check| check.clause(str::to_owned)));
-    let added = added.map(|it| difference("constraint-not-on-source", (name, ""), it));
+    let added = added.map(|clause| difference("constraint-not-on-source", (name, ""), clause));
     let missing = ours
         .difference(&theirs)
-        .map(|it| difference("constraint-not-on-target", (name, ""), it));
+        .map(|clause| difference("constraint-not-on-target", (name, ""), clause));
     added.chain(missing).collect()
 }

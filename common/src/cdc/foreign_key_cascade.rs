@@ -108,7 +108,7 @@ pub fn reached_through(
         let reaches = |key: &ForeignKey| {
             cascading_clause(key).is_some() && (is_origin(key) || parents.has_parent_of(key))
         };
-        reached.extend(others.extract_if(.., |it| it.foreign_keys.iter().any(reaches)));
+        reached.extend(others.extract_if(.., |table| table.foreign_keys.iter().any(reaches)));
         if reached.len() == count {
             return reached.into_iter().map(TableSchema::full_name).collect();
         }
@@ -196,15 +196,16 @@ fn merge_obstacle(
         return Some("a merge must copy both tables from its start");
     };
     let (parent, member) = (&tables[at], spec.merge_member());
-    let map = member.as_ref().and_then(|it| it.shard_map());
-    let Some(map) = map.filter(|it| !it.keeps_target_rows) else {
+    let map = member.as_ref().and_then(|member| member.shard_map());
+    let Some(map) = map.filter(|map| !map.keeps_target_rows) else {
         return Some("the target table may contain rows of none of the merged sources");
     };
-    let is_partial =
-        |it: &TableSchema| map.is_reference(&it.full_name()) || spec.expected_filter(it).is_some();
-    let is_text = |it: &Column| {
-        contains_column(&it.name, &key.columns)
-            && matches!(it.canonical, CanonicalType::Text { .. })
+    let is_partial = |table: &TableSchema| {
+        map.is_reference(&table.full_name()) || spec.expected_filter(table).is_some()
+    };
+    let is_text = |column: &Column| {
+        contains_column(&column.name, &key.columns)
+            && matches!(column.canonical, CanonicalType::Text { .. })
     };
     if is_partial(parent) || is_partial(child) {
         Some(
@@ -224,9 +225,9 @@ fn merge_obstacle(
 fn includes_unique_key(table: &TableSchema, names: &[String]) -> bool {
     let unique = table.indexes.iter().filter(|index| index.unique);
     unique
-        .map(|index| Vec::from_iter(index.columns.iter().map(|it| &it.name)))
+        .map(|index| Vec::from_iter(index.columns.iter().map(|column| &column.name)))
         .chain([Vec::from_iter(&table.primary_key)])
-        .any(|key| !key.is_empty() && key.iter().all(|it| contains_column(it, names)))
+        .any(|key| !key.is_empty() && key.iter().all(|column| contains_column(column, names)))
 }
 
 /// Returns whether a change of `origin` can cascade to the table at index `start`.
@@ -296,9 +297,10 @@ fn find_table_index<'a>(
     let (schema, name) = (&key.references_schema, &key.references_table);
     let exact = tables
         .clone()
-        .position(|it| it.schema == *schema && it.name == *name);
+        .position(|table| table.schema == *schema && table.name == *name);
     exact.or_else(|| {
-        { tables }.position(|it| it.schema == *schema && it.name.eq_ignore_ascii_case(name))
+        { tables }
+            .position(|table| table.schema == *schema && table.name.eq_ignore_ascii_case(name))
     })
 }
 

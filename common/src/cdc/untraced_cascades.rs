@@ -41,7 +41,7 @@ impl Plan {
             .iter()
             .filter(|key| self.reproduces(spec, key));
         let exact = BTreeSet::from_iter(exact.map(|key| (key.child, &key.key.name)));
-        let planned = ParentSet::of(self.tables.iter().map(|it| &it.source));
+        let planned = ParentSet::of(self.tables.iter().map(|table| &table.source));
         for (no, table) in (0u32..).map(TableNo).zip(&self.tables) {
             let is_lost = |key: &ForeignKey| {
                 cascading_clause(key).is_some()
@@ -68,7 +68,7 @@ impl Plan {
             return;
         }
         let cascades = Cascades::of(&self.tables);
-        for key in cascades.keys().iter().filter(|it| it.parent != it.child) {
+        for key in cascades.keys().iter().filter(|key| key.parent != key.child) {
             let parents = self.strategy.copied_after.entry(key.child).or_default();
             parents.insert(key.parent);
         }

@@ -37,8 +37,8 @@ impl BlockScope {
             return BlockScope::default();
         }
         let group = plan.strategy.group.as_ref();
-        let shared_side = group.and_then(|it| it.shared_side());
-        let owns_tables = group.is_some_and(|it| it.has_shards());
+        let shared_side = group.and_then(|group| group.shared_side());
+        let owns_tables = group.is_some_and(|group| group.has_shards());
         let shared = plan
             .tables
             .iter()
@@ -143,7 +143,7 @@ pub fn check_block_scope(
     side: Side,
     scope: &BlockScope,
 ) -> Option<Check> {
-    if plan.strategy.group.iter().any(|it| it.has_shards()) {
+    if plan.strategy.group.iter().any(|group| group.has_shards()) {
         let found = "the group blocks whole tables, whatever their row filters";
         return Some(Check::passed(CHECK_NAME, side.end(), found));
     }
@@ -203,12 +203,17 @@ fn planned_databases(plan: &Plan, spec: &JobSpec) -> Vec<String> {
     let objects = plan
         .objects
         .iter()
-        .chain(plan.ported.iter().map(|it| &it.source));
+        .chain(plan.ported.iter().map(|ported| &ported.source));
     let defined = objects
-        .filter(|it| it.kind == SchemaObject::DATABASE)
-        .map(|it| it.name.clone());
-    let mut names =
-        Vec::from_iter(defined.chain(plan.tables.iter().filter_map(|it| it.source.schema.clone())));
+        .filter(|object| object.kind == SchemaObject::DATABASE)
+        .map(|object| object.name.clone());
+    let mut names = Vec::from_iter(
+        defined.chain(
+            plan.tables
+                .iter()
+                .filter_map(|table| table.source.schema.clone()),
+        ),
+    );
     names.sort();
     names.dedup();
     names.retain(|name| !spec.excludes_database(name));

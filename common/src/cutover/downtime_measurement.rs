@@ -79,7 +79,7 @@ impl DowntimeMeasurement {
 
     /// Records the cost of mirroring the objects of `current`, whose inspection took `inspection_ms`.
     pub fn record_mirroring(&mut self, planned: &Plan, current: &Plan, inspection_ms: u64) {
-        if schema_changes::writing_objects(current).any(|it| it.kind == "trigger") {
+        if schema_changes::writing_objects(current).any(|object| object.kind == "trigger") {
             let added = current.objects.len().saturating_sub(planned.objects.len());
             self.mirroring_ms = MIRRORING_INSPECTIONS * inspection_ms
                 + self.new_side.duration_ms(OBJECT_CALLS)
@@ -108,7 +108,7 @@ impl DowntimeMeasurement {
         let objects = plan
             .objects
             .iter()
-            .filter(|it| it.stage == ObjectStage::AfterData && !it.is_value());
+            .filter(|object| object.stage == ObjectStage::AfterData && !object.is_value());
         let each_ms = if plan.fires_triggers() {
             BATCHED_OBJECT_MS
         } else {

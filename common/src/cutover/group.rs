@@ -35,7 +35,7 @@ impl GroupMember {
             && spec
                 .source
                 .engine()
-                .is_some_and(|it| !it.facts().has_schemas);
+                .is_some_and(|engine| !engine.facts().has_schemas);
         self.leaves_to_primary(side) || (blocks_server && side.is_source() && !self.is_primary())
     }
 
@@ -50,10 +50,13 @@ impl GroupMember {
 impl Plan {
     /// Returns whether the job replicates a shard into the database that its siblings also write.
     pub fn merges_shard(&self, spec: &JobSpec) -> bool {
-        let feeds = spec.reverse.as_ref().map_or(Side::Target, |it| it.feeds);
+        let feeds = spec
+            .reverse
+            .as_ref()
+            .map_or(Side::Target, |reverse| reverse.feeds);
         let mut group = self.strategy.group.iter();
         spec.purpose.is_migration()
-            && group.any(|it| it.has_shards() && it.shared_side() == Some(feeds))
+            && group.any(|group| group.has_shards() && group.shared_side() == Some(feeds))
     }
 
     /// Returns the CEL condition for all rows of a source table, if the source is a shard.

@@ -99,7 +99,7 @@ impl Series {
 fn is_in_common_key(table: &TableSchema, column: &str, tenant_columns: &[&str]) -> bool {
     let unique = table.indexes.iter().filter(|index| index.names_rows());
     let unique =
-        unique.map(|index| Vec::from_iter(index.columns.iter().map(|it| it.name.as_str())));
+        unique.map(|index| Vec::from_iter(index.columns.iter().map(|column| column.name.as_str())));
     let primary = Vec::from_iter(table.primary_key.iter().map(String::as_str));
     unique
         .chain([primary])
@@ -180,10 +180,13 @@ impl ShardGenerators {
 
     /// Returns whether the namesake of `sequence` may generate a value of `series`.
     fn sequence_overlaps(&self, sequence: &ShardSequence, series: &Series) -> bool {
-        let namesake = self.sequences.iter().find(|it| it.name == sequence.name);
+        let namesake = self
+            .sequences
+            .iter()
+            .find(|other| other.name == sequence.name);
         namesake
-            .and_then(|it| self.series_of(it))
-            .is_some_and(|it| it.overlaps(series))
+            .and_then(|namesake| self.series_of(namesake))
+            .is_some_and(|other| other.overlaps(series))
     }
 }
 
@@ -201,14 +204,15 @@ pub fn check_merged_series(
         own.series_of(sequence).is_some_and(|series| {
             others
                 .iter()
-                .any(|it| it.sequence_overlaps(sequence, &series))
+                .any(|other| other.sequence_overlaps(sequence, &series))
         })
     });
     // The application may store the values of an unlinked sequence in any key.
     let unlinked = sequences
         .iter()
-        .filter(|it| it.column.is_none() && it.cycle.is_none());
-    let mut colliding = BTreeSet::from_iter(unlinked.map(|it| format!("sequence {}", it.name)));
+        .filter(|sequence| sequence.column.is_none() && sequence.cycle.is_none());
+    let mut colliding =
+        BTreeSet::from_iter(unlinked.map(|sequence| format!("sequence {}", sequence.name)));
     let keys = plan.shard_keys(map);
     colliding.extend(own.columns.iter().filter_map(|generator| {
         let key = keys.get(&generator.table)?.name.as_str();
@@ -219,12 +223,14 @@ pub fn check_merged_series(
             Some(ColumnDefault::Expression(sql))
                 if own.settings.is_some() && !column.auto_increment =>
             {
-                sequences.iter().any(|it| contains_word(sql, &it.name.name))
+                sequences
+                    .iter()
+                    .any(|sequence| contains_word(sql, &sequence.name.name))
             }
-            _ => others.iter().flat_map(|it| &it.columns).any(|it| {
-                it.table == generator.table
-                    && it.column == generator.column
-                    && it.overlaps(generator)
+            _ => others.iter().flat_map(|other| &other.columns).any(|other| {
+                other.table == generator.table
+                    && other.column == generator.column
+                    && other.overlaps(generator)
             }),
         };
         (collides && is_in_common_key(table, &column.name, &[key]))
@@ -257,7 +263,7 @@ pub fn check_shard_counters(plan: &Plan, series: KeySeries, actual: (u64, u64)) 
         .filter(|map| !map.ignore_auto_increment && actual != (offset, shards))?;
     let colliding = plan.shard_keys(map).into_iter().filter_map(|(no, key)| {
         let table = &plan.table(no).target;
-        let column = table.columns.iter().find(|it| it.auto_increment)?;
+        let column = table.columns.iter().find(|column| column.auto_increment)?;
         let key = column_name_on_side(plan.table(no), Side::Target, &key.name);
         is_in_common_key(table, &column.name, &[key.as_str()])
             .then(|| format!("{}.{}", table.full_name(), column.name))
@@ -290,7 +296,7 @@ pub fn describe_shard_counters(
     tables: &[TableSchema],
 ) -> Option<String> {
     let colliding = tables.iter().filter_map(|table| {
-        let column = table.columns.iter().find(|it| it.auto_increment)?;
+        let column = table.columns.iter().find(|column| column.auto_increment)?;
         is_in_common_key(table, &column.name, &[map.key_column(table)?.name.as_str()])
             .then(|| format!("{}.{}", table.full_name(), column.name))
     });

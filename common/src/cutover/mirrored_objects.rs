@@ -70,11 +70,11 @@ pub fn needs_single_pass(plan: &Plan, wanted: &[SchemaObject], existing: &[Schem
     [ObjectUpdate::InPlace, ObjectUpdate::Recreate]
         .into_iter()
         .flat_map(|update| object_changes(plan, wanted, existing.to_vec(), update))
-        .all(|it| {
-            let kind = refresh_planned_objects::altered_kind(&it);
+        .all(|change| {
+            let kind = refresh_planned_objects::altered_kind(&change);
             // Another kind of object, such as an extension, may bring objects that need an update.
             ["trigger", "function"].contains(&kind)
-                && !present.contains_key(&(kind, it.name.as_str()))
+                && !present.contains_key(&(kind, change.name.as_str()))
         })
 }
 
@@ -100,9 +100,12 @@ pub fn track_created(
     existing: &[SchemaObject],
 ) {
     let present = by_name(existing);
-    let exists = |it: &SchemaObject| present.contains_key(&(it.kind.as_str(), it.name.as_str()));
+    let exists =
+        |object: &SchemaObject| present.contains_key(&(object.kind.as_str(), object.name.as_str()));
     created.retain(exists);
-    let missing = wanted.iter().filter(|it| !exists(it) && is_replaceable(it));
+    let missing = wanted
+        .iter()
+        .filter(|object| !exists(object) && is_replaceable(object));
     created.extend(missing.map(|object| SchemaObject {
         statements: Vec::new(),
         ..object.clone()
@@ -120,12 +123,12 @@ pub fn with_renamed_tables<'a>(
     existing: &[SchemaObject],
 ) -> Vec<SchemaObject> {
     let key = |kind: &str, name: &str| (kind.to_owned(), name.replace('"', ""));
-    let known = BTreeSet::from_iter(known.map(|it| key(&it.kind, &it.name)));
+    let known = BTreeSet::from_iter(known.map(|object| key(&object.kind, &object.name)));
     let suffixes = Vec::from_iter(table_names.map(|names| {
         Vec::from_iter(
             names
                 .iter()
-                .map(|it| format!(" on {}", it.replace('"', ""))),
+                .map(|name| format!(" on {}", name.replace('"', ""))),
         )
     }));
     let is_renamed = |object: &&SchemaObject| {
@@ -133,11 +136,11 @@ pub fn with_renamed_tables<'a>(
         let was_known = |table: &[String]| {
             let mut own_names = table
                 .iter()
-                .filter_map(|it| current.1.strip_suffix(it.as_str()));
+                .filter_map(|suffix| current.1.strip_suffix(suffix.as_str()));
             own_names.any(|own| {
                 table
                     .iter()
-                    .any(|it| known.contains(&key(&object.kind, &format!("{own}{it}"))))
+                    .any(|suffix| known.contains(&key(&object.kind, &format!("{own}{suffix}"))))
             })
         };
         !known.contains(&current) && suffixes.iter().any(|table| was_known(table))
@@ -177,12 +180,12 @@ pub fn accept_unchanged(
     let reads_converted = |sql: &str| {
         converted
             .iter()
-            .any(|it| contains_word(sql, &it.target.name))
+            .any(|table| contains_word(sql, &table.target.name))
     };
     // The former objects omit the row-level security that an aborted attempt has lifted.
     for object in existing
         .iter_mut()
-        .filter(|it| it.kind != SchemaObject::ROW_SECURITY)
+        .filter(|object| object.kind != SchemaObject::ROW_SECURITY)
     {
         let key = (object.kind.as_str(), object.name.as_str());
         let may_be_mirrored = has_reloaded

@@ -73,10 +73,11 @@ impl Sequence {
 
     /// Returns the one of `others` with this sequence's name. Engines fold names differently.
     pub fn counterpart<'a>(&self, others: &'a [Sequence]) -> Option<&'a Sequence> {
-        let similar = others.iter().filter(|it| {
-            it.name.schema == self.name.schema && it.name.name.eq_ignore_ascii_case(&self.name.name)
+        let similar = others.iter().filter(|other| {
+            other.name.schema == self.name.schema
+                && other.name.name.eq_ignore_ascii_case(&self.name.name)
         });
-        similar.max_by_key(|it| it.name == self.name)
+        similar.max_by_key(|other| other.name == self.name)
     }
 
     /// Returns the counterpart if the accounts can transfer its value.
@@ -124,7 +125,11 @@ pub fn plan_advances(
     (own, others): (&[Sequence], &[Sequence]),
 ) -> Result<Vec<SequenceAdvance>, Failure> {
     let ties = &spec.sequences;
-    let is_known = |tie: &SequenceTie| own.iter().chain(others).any(|it| it.is_tied_by(tie));
+    let is_known = |tie: &SequenceTie| {
+        own.iter()
+            .chain(others)
+            .any(|sequence| sequence.is_tied_by(tie))
+    };
     if let Some(tie) = ties.iter().find(|tie| !is_known(tie)) {
         return Err(invalid_tie(tie, "neither database has this sequence"));
     }
@@ -146,7 +151,9 @@ pub fn plan_advances(
             return Err(Failure::new(Code::Privileges, what)
                 .fix("-- grant it SELECT and UPDATE on that sequence"));
         }
-        let namesake = sequence.namesake(namesakes).map(|it| it.name.clone());
+        let namesake = sequence
+            .namesake(namesakes)
+            .map(|namesake| namesake.name.clone());
         if namesake.is_some() || !columns.is_empty() {
             advances.push(SequenceAdvance {
                 name: sequence.name.clone(),
@@ -205,11 +212,11 @@ fn invalid_tie(tie: &SequenceTie, reason: &str) -> Failure {
 pub fn idle_sequences(spec: &JobSpec, source: &[Sequence], target: &[Sequence]) -> Vec<String> {
     let ties = &spec.sequences;
     let is_mapped = |schema: &String| spec.schema_map.iter().any(|(_, to)| to == schema);
-    let idle = target.iter().filter(|it| {
-        !it.is_linked
-            && it.name.schema.iter().all(is_mapped)
-            && it.namesake(source).is_none()
-            && !ties.iter().any(|tie| it.is_tied_by(tie))
+    let idle = target.iter().filter(|sequence| {
+        !sequence.is_linked
+            && sequence.name.schema.iter().all(is_mapped)
+            && sequence.namesake(source).is_none()
+            && !ties.iter().any(|tie| sequence.is_tied_by(tie))
     });
-    idle.map(|it| it.name.to_string()).collect()
+    idle.map(|sequence| sequence.name.to_string()).collect()
 }

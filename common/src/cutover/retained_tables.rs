@@ -21,7 +21,7 @@ impl RetainedTable {
     pub fn new(table: &TableSchema, rows: Digest) -> RetainedTable {
         RetainedTable {
             name: table.full_name(),
-            columns: Vec::from_iter(table.columns.iter().map(|it| it.name.clone())),
+            columns: Vec::from_iter(table.columns.iter().map(|column| column.name.clone())),
             rows,
         }
     }

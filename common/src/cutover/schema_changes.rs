@@ -171,7 +171,7 @@ pub fn check_reverse_ddl(plan: &Plan, spec: &JobSpec) -> Option<Check> {
         return None;
     }
     let tables = plan.tables.iter().zip(plan.capabilities(spec));
-    let fixed = tables.filter(|(_, it)| !it.reverse_ddl);
+    let fixed = tables.filter(|(_, capabilities)| !capabilities.reverse_ddl);
     let names = Vec::from_iter(fixed.map(|(table, _)| table.source.full_name()));
     let found = format!(
         "after a cutover, schema changes are not replicated for {}",

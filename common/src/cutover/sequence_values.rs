@@ -96,7 +96,7 @@ pub fn require_values_fit(
                 plan.target.engine
             };
             let column = table_on_side(table, side).column(name);
-            match column.map(|it| engine.dialect().held(&it.canonical)) {
+            match column.map(|column| engine.dialect().held(&column.canonical)) {
                 Some(CanonicalType::Int { bits, unsigned }) => {
                     u128::from(sequence.next) < 1 << (bits - u8::from(!unsigned))
                 }

@@ -105,7 +105,8 @@ impl ShardSequence {
     /// the source.
     pub fn interleave(&self, series: KeySeries, original: Option<i128>) -> Option<SeriesChange> {
         let (offset, shards) = (i128::from(series.offset), i128::from(series.shards));
-        let step = original.map_or_else(|| self.own_step(shards), |it| it.abs().max(1));
+        let step =
+            original.map_or_else(|| self.own_step(shards), |increment| increment.abs().max(1));
         let sign: i128 = if self.increment < 0 { -1 } else { 1 };
         let increment = sign * step * shards;
         let is_short = |(min, max): (i128, i128)| max - min + 1 < 2 * step * shards;
@@ -158,7 +159,10 @@ impl SeriesChange {
     pub fn script(&self, advance: &str) -> String {
         let alter = format!("ALTER SEQUENCE {}", self.sequence.sql_name);
         let mut sql = format!("{alter} INCREMENT BY {}; {advance};", self.increment);
-        sql.extend(self.cycle_clauses().map(|it| format!(" {alter} {it};")));
+        sql.extend(
+            self.cycle_clauses()
+                .map(|clause| format!(" {alter} {clause};")),
+        );
         sql
     }
 
@@ -213,18 +217,20 @@ impl<'a> OriginalSequences<'a> {
     /// Returns whether a shard's `sequence` belongs to the job, and not to another application.
     pub fn is_migrated(&self, spec: &JobSpec, sequence: &ShardSequence) -> bool {
         let (name, ties) = (sequence.name.to_string(), &spec.sequences);
-        let has_original = self.find(sequence).is_some_and(|it| it.next.is_some());
+        let has_original = self
+            .find(sequence)
+            .is_some_and(|original| original.next.is_some());
         sequence.column.is_some()
             || (has_original && !sequence.is_owned && sequence.next.is_some())
             || ties
                 .iter()
-                .any(|it| name.eq_ignore_ascii_case(&it.sequence))
+                .any(|tie| name.eq_ignore_ascii_case(&tie.sequence))
     }
 
     /// Interleaves a shard's `sequence`. Another engine's schema may have increments of its own.
     pub fn interleave(&self, sequence: &ShardSequence, series: KeySeries) -> Option<SeriesChange> {
         let original = self.find(sequence).filter(|_| self.is_same_engine);
-        sequence.interleave(series, original.map(|it| it.increment))
+        sequence.interleave(series, original.map(|original| original.increment))
     }
 }
 
@@ -278,7 +284,7 @@ mod tests {
         for (start, step) in [(1, 1), (5003, 1), (51, 50), (8, 4), (-7, -3), (-7, 2)] {
             let shards = [3, 6, 9, 12].map(|ahead| sequence(start + ahead * step, step, None));
             let values = generate(&shards, Some(step));
-            assert!(values.iter().all(|it| (it - start) % step == 0));
+            assert!(values.iter().all(|value| (value - start) % step == 0));
         }
     }
 
@@ -287,14 +293,18 @@ mod tests {
         for (next, step) in [(1, 1), (20, 1), (21, 1), (2, -1), (3, 3), (7, -2)] {
             let shards = [(); 3].map(|()| sequence(next, step, Some((1, 20))));
             let values = generate(&shards, Some(step));
-            assert!(values.iter().all(|it| (1..=20).contains(it)));
+            assert!(values.iter().all(|value| (1..=20).contains(value)));
         }
     }
 
     #[test]
     fn increments_of_an_earlier_split_do_not_collide() {
         for increments in [&[2, 2, 1][..], &[2, 2, 1, 1], &[4, 3], &[6, 50, 5, 1, 30]] {
-            let shards = Vec::from_iter(increments.iter().map(|it| sequence(9, *it, None)));
+            let shards = Vec::from_iter(
+                increments
+                    .iter()
+                    .map(|increment| sequence(9, *increment, None)),
+            );
             generate(&shards, None);
         }
     }

@@ -41,13 +41,15 @@ pub fn as_planned_forward(table: &TablePlan, active: Side, known: Option<&TableP
             .rows()
             .columns
             .iter()
-            .map(|it| table.source_name(&it.name)),
+            .map(|column| table.source_name(&column.name)),
     );
     let verdicts = column_pairs(&forward).map(|(name, target)| {
         let source = forward.source.column(name).unwrap_or(target);
         // The initial copy's conversions and accepted losses still describe the old rows.
-        let mut earlier = known.iter().flat_map(|it| &it.columns);
-        let earlier = earlier.find(|it| it.column == target.name).cloned();
+        let mut earlier = known.iter().flat_map(|table| &table.columns);
+        let earlier = earlier
+            .find(|verdict| verdict.column == target.name)
+            .cloned();
         let mut verdict = earlier.unwrap_or_else(|| ColumnVerdict {
             column: target.name.clone(),
             from: source.native_type.clone(),
@@ -59,7 +61,7 @@ pub fn as_planned_forward(table: &TablePlan, active: Side, known: Option<&TableP
                 Side::Source => table
                     .columns
                     .iter()
-                    .any(|it| it.generated && it.column == target.name),
+                    .any(|verdict| verdict.generated && verdict.column == target.name),
                 Side::Target => !copied.contains(target.name.as_str()),
             },
             unlike: false,
@@ -67,7 +69,11 @@ pub fn as_planned_forward(table: &TablePlan, active: Side, known: Option<&TableP
             conversion: count_conversion(table, active, (source, target)).map(Box::new),
         });
         let requested = requested_conversion(table, active, (source, target));
-        if requested.is_some() || verdict.converter().is_some_and(|it| it.clause().is_some()) {
+        if requested.is_some()
+            || verdict
+                .converter()
+                .is_some_and(|converter| converter.clause().is_some())
+        {
             verdict.conversion = requested.map(Box::new);
         }
         verdict
@@ -83,8 +89,13 @@ fn requested_conversion(
     (source, target): (&Column, &Column),
 ) -> Option<Converter> {
     let converter = |written: &Column| {
-        let verdict = table.columns.iter().find(|it| it.column == written.name)?;
-        verdict.converter().filter(|it| it.clause().is_some())
+        let verdict = table
+            .columns
+            .iter()
+            .find(|verdict| verdict.column == written.name)?;
+        verdict
+            .converter()
+            .filter(|converter| converter.clause().is_some())
     };
     match active {
         Side::Source => converter(target),
@@ -107,11 +118,17 @@ fn count_conversion(
 ) -> Option<Converter> {
     if active == Side::Source {
         source.stored_as?.unit_ns()?;
-        let verdict = table.columns.iter().find(|it| it.column == target.name)?;
+        let verdict = table
+            .columns
+            .iter()
+            .find(|verdict| verdict.column == target.name)?;
         return verdict.converter();
     }
     let unit_ns = carried_form(table, &target.name)?.unit_ns()?;
-    let verdict = table.columns.iter().find(|it| it.column == source.name)?;
+    let verdict = table
+        .columns
+        .iter()
+        .find(|verdict| verdict.column == source.name)?;
     match verdict.converter()? {
         Converter::Standard(Conversion::DurationToNumber { .. }) => {
             let conversion = Conversion::NumberToDuration { unit_ns };
@@ -128,23 +145,30 @@ fn renamed_losses(
     known: Option<&TablePlan>,
     (source, target): (&Column, &Column),
 ) -> Vec<PossibleLoss> {
-    let verdict = |column: &Column| table.columns.iter().find(|it| it.column == column.name);
+    let verdict = |column: &Column| {
+        table
+            .columns
+            .iter()
+            .find(|verdict| verdict.column == column.name)
+    };
     let earlier = match active {
         Side::Source => verdict(target),
         // Reverse replication records only that the column has had such a loss.
         Side::Target => known
-            .filter(|_| verdict(source).is_some_and(|it| it.unlike))
+            .filter(|_| verdict(source).is_some_and(|verdict| verdict.unlike))
             .and_then(|known| {
-                known.columns.iter().find(|it| {
-                    it.from == source.native_type
-                        && table.source.column(&it.column).is_none()
-                        && it.loses_values()
+                known.columns.iter().find(|verdict| {
+                    verdict.from == source.native_type
+                        && table.source.column(&verdict.column).is_none()
+                        && verdict.loses_values()
                 })
             }),
     };
-    let losses = earlier.into_iter().flat_map(|it| it.losses.clone());
+    let losses = earlier
+        .into_iter()
+        .flat_map(|verdict| verdict.losses.clone());
     losses
-        .filter(|it| it.accepted && it.loss != Loss::TypeCast)
+        .filter(|possible| possible.accepted && possible.loss != Loss::TypeCast)
         .collect()
 }
 
@@ -156,7 +180,7 @@ fn invert(table: &TablePlan, known: Option<&TablePlan>) -> TablePlan {
         primary_key: table.target.primary_key.clone(),
         indexes: table.target.indexes.clone(),
         foreign_keys: table.target.foreign_keys.clone(),
-        ..known.map_or(&table.target, |it| &it.source).clone()
+        ..known.map_or(&table.target, |known| &known.source).clone()
     };
     let mut rule = TableRule {
         table: source.full_name(),
@@ -177,7 +201,7 @@ fn invert(table: &TablePlan, known: Option<&TablePlan>) -> TablePlan {
     (target.columns).extend(table.source.columns.iter().filter_map(selector));
     for column in &rows.columns {
         // Reverse replication omits the columns that only the source generates.
-        let earlier = known.and_then(|it| it.source_column(column));
+        let earlier = known.and_then(|known| known.source_column(column));
         let mut original = table
             .target_column(&column.name)
             .or(earlier)
@@ -185,14 +209,14 @@ fn invert(table: &TablePlan, known: Option<&TablePlan>) -> TablePlan {
             .clone();
         original.generated.clone_from(&column.generated);
         let carried = carried_form(table, &column.name);
-        original.stored_as = earlier.and_then(|it| it.stored_as).or(carried);
-        let options = known.and_then(|it| it.rule.as_ref()?.of(&original.name));
+        original.stored_as = earlier.and_then(|earlier| earlier.stored_as).or(carried);
+        let options = known.and_then(|known| known.rule.as_ref()?.of(&original.name));
         let rename = (original.name != column.name).then(|| column.name.clone());
         if options.is_some() || rename.is_some() || carried.is_some() {
             rule.columns.push(ColumnRule {
                 column: original.name.clone(),
                 rename,
-                stored_as: options.and_then(|it| it.stored_as).or(carried),
+                stored_as: options.and_then(|options| options.stored_as).or(carried),
                 ..options.cloned().unwrap_or_default()
             });
         }

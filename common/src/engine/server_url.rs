@@ -32,7 +32,8 @@ pub struct ServerUrl<'a> {
 impl<'a> ServerUrl<'a> {
     /// Returns `None` unless `url` has the scheme of a database server.
     pub fn parse(url: &'a str) -> Option<ServerUrl<'a>> {
-        let engine = Engine::of_url(url).filter(|it| !it.facts().is_file && !is_archive(url))?;
+        let engine =
+            Engine::of_url(url).filter(|engine| !engine.facts().is_file && !is_archive(url))?;
         let (_, rest) = url.split_once("://")?;
         let (authority, after_hosts) =
             rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
@@ -152,7 +153,9 @@ pub fn server_address(url: &str) -> String {
     let (base, options) = url.split_once('?').unwrap_or((url, ""));
     let (scheme, rest) = base.split_once("://").unwrap_or(("", base));
     let authority = rest.split_once('/').map_or(rest, |(first, _)| first);
-    let hosts = authority.rsplit_once('@').map_or(authority, |(_, it)| it);
+    let hosts = authority
+        .rsplit_once('@')
+        .map_or(authority, |(_, hosts)| hosts);
     format!("{scheme}://{hosts}?{options}")
 }
 

@@ -63,7 +63,8 @@ impl TablePlan {
     pub fn changes_key_values(&self) -> bool {
         let key = self.change_key();
         let mut columns = self.rule.iter().flat_map(|rule| &rule.columns);
-        columns.any(|it| it.changes_values() && key.iter().any(|name| name == it.name()))
+        columns
+            .any(|column| column.changes_values() && key.iter().any(|name| name == column.name()))
     }
 
     /// Returns whether reverse replication can give two rows one key, by an accepted loss or under the
@@ -71,11 +72,11 @@ impl TablePlan {
     pub fn may_merge_keys(&self, spec: &JobSpec) -> bool {
         let key = self.change_key();
         let mut columns = key.iter().filter_map(|name| self.rows().column(name));
-        spec.reverse.iter().any(|it| it.feeds.is_source())
+        spec.reverse.iter().any(|reverse| reverse.feeds.is_source())
             && self.form == CellForm::Canonical
-            && columns.any(|it| {
+            && columns.any(|column| {
                 !matches!(
-                    it.canonical,
+                    column.canonical,
                     CanonicalType::Int { .. } | CanonicalType::Uuid
                 )
             })
@@ -95,10 +96,10 @@ impl TablePlan {
     pub(crate) fn allows_mirroring(&self) -> bool {
         let Some(rule) = &self.rule else {
             // A foreign key to a renamed table can cost a table its native definition.
-            let is_rebuilt = self.shaped.iter().any(|it| it.native_ddl.is_none());
+            let is_rebuilt = self.shaped.iter().any(|shaped| shaped.native_ddl.is_none());
             return self.form == CellForm::Canonical || !is_rebuilt;
         };
-        let keeps_values = |it: &ColumnRule| !it.drop && !it.changes_values();
+        let keeps_values = |rule: &ColumnRule| !rule.drop && !rule.changes_values();
         rule.filter.is_none() && rule.computed.is_empty() && rule.columns.iter().all(keeps_values)
     }
 
@@ -141,7 +142,7 @@ impl Plan {
     pub fn capabilities(&self, spec: &JobSpec) -> Vec<TableCapabilities> {
         let synced = self.final_sync_tables();
         let misses_cascades = self.strategy.untraced_children.is_some();
-        let cascades = Cascades::of_children(&self.tables, |it| self.log_gap(it).is_none());
+        let cascades = Cascades::of_children(&self.tables, |table| self.log_gap(table).is_none());
         let spools = spec.spool && self.supports_spool();
         let reverses = spec.cutover.reverse && check_reversibility(spec, self).is_none();
         let mirrors = reverses && can_mirror_schema(spec, self);

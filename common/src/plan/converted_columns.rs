@@ -15,7 +15,7 @@ impl Plan {
         let mut verdicts = self.tables.iter().flat_map(|table| &table.columns);
         if spec.source_encoding.is_some()
             && spec.reload.is_none()
-            && verdicts.all(|it| it.encoding.is_none())
+            && verdicts.all(|verdict| verdict.encoding.is_none())
         {
             let note = "the source encoding has no effect: it applies only to latin1 columns and \
                         to a SQL_ASCII database";
@@ -27,7 +27,7 @@ impl Plan {
         for table in &mut self.tables {
             table.apply_conversions(self.source.engine);
             if self.target.engine.facts().takes_any_value
-                && spec.reverse.iter().any(|it| it.feeds.is_source())
+                && spec.reverse.iter().any(|reverse| reverse.feeds.is_source())
             {
                 table.keep_time_notation();
             }
@@ -46,8 +46,8 @@ impl Plan {
                     .columns
                     .iter()
                     .filter_map(ColumnVerdict::converter)
-                    .any(|it| it.time_zone().is_some());
-            for rule in table.rule.iter().flat_map(|it| &it.columns) {
+                    .any(|converter| converter.time_zone().is_some());
+            for rule in table.rule.iter().flat_map(|rule| &rule.columns) {
                 if matches!(rule.cast_clause(), Some(CastClause::TimeZone(zone)) if !zone.is_utc())
                     && !table.target_column(&rule.column).is_some_and(is_zoned)
                 {
@@ -97,9 +97,16 @@ impl TablePlan {
             return;
         }
         let mut rows = self.rows().clone();
-        let copied = rows.columns.iter_mut().filter(|it| it.generated.is_none());
+        let copied = rows
+            .columns
+            .iter_mut()
+            .filter(|column| column.generated.is_none());
         for (column, verdict) in copied.zip(&self.columns) {
-            if verdict.encoding.iter().any(|it| it.is_read_as_latin1) {
+            if verdict
+                .encoding
+                .iter()
+                .any(|encoding| encoding.is_read_as_latin1)
+            {
                 self.form = CellForm::Canonical;
             }
             let Some(conversion) = verdict.converter() else {
@@ -112,8 +119,12 @@ impl TablePlan {
                 && converted != CanonicalType::Uuid
             {
                 let name = self.source_name(&column.name).to_owned();
-                let sources = self.source.columns.iter_mut().filter(|it| it.name == name);
-                sources.for_each(|it| it.stored_as = Some(StoredForm::Bytes));
+                let sources = self
+                    .source
+                    .columns
+                    .iter_mut()
+                    .filter(|source| source.name == name);
+                sources.for_each(|source| source.stored_as = Some(StoredForm::Bytes));
             }
             column.canonical = converted;
         }
@@ -132,8 +143,8 @@ impl TablePlan {
                     .to_mut()
                     .columns
                     .iter_mut()
-                    .filter(|it| it.name == row.name);
-                columns.for_each(|it| it.canonical.clone_from(&source.canonical));
+                    .filter(|column| column.name == row.name);
+                columns.for_each(|column| column.canonical.clone_from(&source.canonical));
             }
         }
         rows
@@ -167,7 +178,7 @@ impl TablePlan {
                     || matches!(source.stored_as, Some(StoredForm::Text | StoredForm::Bytes))
                     || verdict
                         .converter()
-                        .is_some_and(|it| it.inverse(&source.canonical).is_none())
+                        .is_some_and(|converter| converter.inverse(&source.canonical).is_none())
             })
         })
     }
@@ -181,7 +192,7 @@ impl TablePlan {
         let is_rounded = verdict
             .losses
             .iter()
-            .any(|it| it.accepted && it.loss == Loss::NumberRange);
+            .any(|possible| possible.accepted && possible.loss == Loss::NumberRange);
         let value = match verdict.converter() {
             Some(conversion) if is_rounded && conversion.inexact_values().is_some() => return None,
             Some(conversion) => {

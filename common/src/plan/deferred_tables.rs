@@ -90,7 +90,10 @@ impl Plan {
     /// deletes from a table without a replica identity.
     pub fn materializes_deferred_rows(&self) -> bool {
         let is_keyless = |no| self.table(no).target.primary_key.is_empty();
-        if self.objects.iter().any(|it| it.kind == "publication")
+        if self
+            .objects
+            .iter()
+            .any(|object| object.kind == "publication")
             && self.deferred_tables().any(is_keyless)
         {
             return true;
@@ -278,8 +281,10 @@ impl Plan {
     /// its final sync.
     pub fn skip_deferred_tables(&mut self, followed: &Plan) {
         let postponed = followed.source_names(followed.tables_with_postponed_keys());
-        self.schema_differences.retain(|it| {
-            it.kind != "foreign_key" || it.found.is_some() || !postponed.contains(&it.object)
+        self.schema_differences.retain(|difference| {
+            difference.kind != "foreign_key"
+                || difference.found.is_some()
+                || !postponed.contains(&difference.object)
         });
         let deferred = followed.source_names(followed.deferred_tables());
         let synced = followed.source_names(followed.final_sync_tables());
@@ -291,7 +296,7 @@ impl Plan {
         }
         for table in self
             .tables
-            .extract_if(.., |it| deferred.contains(&it.source.full_name()))
+            .extract_if(.., |table| deferred.contains(&table.source.full_name()))
         {
             self.notes.push(format!(
                 "table {}: rows not compared; deferred tables are verified when writes stop",

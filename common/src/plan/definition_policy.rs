@@ -64,7 +64,9 @@ impl Plan {
     /// Returns whether a reloaded copy may replace the target of a planned table.
     pub fn may_rebuild(&self, spec: &JobSpec, no: TableNo) -> bool {
         let table = self.tables.get(no.0 as usize);
-        table.is_none_or(|it| self.definition_policy(spec, no, it) == DefinitionPolicy::Rebuild)
+        table.is_none_or(|table| {
+            self.definition_policy(spec, no, table) == DefinitionPolicy::Rebuild
+        })
     }
 
     /// Returns whether the job or one of its reloads created the target table.

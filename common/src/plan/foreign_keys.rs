@@ -61,7 +61,7 @@ impl Plan {
         if self.follow == FollowMode::Off || self.strategy.cutover_keys.is_none() {
             return BTreeSet::new();
         }
-        let own = ParentSet::of(self.tables.iter().map(|it| &it.target));
+        let own = ParentSet::of(self.tables.iter().map(|table| &table.target));
         let waits = |(no, table): (TableNo, &TablePlan)| {
             let mut keys = table.target.foreign_keys.iter();
             keys.any(|key| self.fires_triggers() || !own.has_parent_of(key))
@@ -73,8 +73,11 @@ impl Plan {
 
     /// Returns the source tables `present`, and those outside the job that planned keys reference.
     pub fn key_parents<'a>(&self, present: impl IntoIterator<Item = &'a TableSchema>) -> ParentSet {
-        let own = ParentSet::of(self.tables.iter().map(|it| &it.source));
-        let keys = self.tables.iter().flat_map(|it| &it.source.foreign_keys);
+        let own = ParentSet::of(self.tables.iter().map(|table| &table.source));
+        let keys = self
+            .tables
+            .iter()
+            .flat_map(|table| &table.source.foreign_keys);
         let mut parents = ParentSet::of(present);
         parents.extend(
             keys.filter(|key| !own.has_parent_of(key))
@@ -89,7 +92,11 @@ impl Plan {
         if self.target.archive.is_some() {
             return;
         }
-        let parents = self.key_parents(tables.iter().chain(others.iter().map(|it| &it.source)));
+        let parents = self.key_parents(
+            tables
+                .iter()
+                .chain(others.iter().map(|table| &table.source)),
+        );
         for table in tables {
             table.foreign_keys.retain(|key| parents.has_parent_of(key));
         }

@@ -30,7 +30,10 @@ impl GeneratedColumns {
         let from = catalog.source.engine;
         let expressions = |table: &TableSchema| {
             if from == catalog.target.engine
-                || table.columns.iter().all(|it| it.generated.is_none())
+                || table
+                    .columns
+                    .iter()
+                    .all(|column| column.generated.is_none())
             {
                 return Expressions::new();
             }
@@ -39,14 +42,14 @@ impl GeneratedColumns {
             table
                 .columns
                 .into_iter()
-                .filter_map(|it| Some((it.name, it.generated?)))
+                .filter_map(|column| Some((column.name, column.generated?)))
                 .collect()
         };
         GeneratedColumns(
             catalog
                 .tables
                 .iter()
-                .map(|it| expressions(&it.schema))
+                .map(|table| expressions(&table.schema))
                 .collect(),
         )
     }
@@ -59,7 +62,7 @@ impl GeneratedColumns {
         existing: Option<&ExistingObjects>,
         earlier: &[TablePlan],
     ) -> Result<(), Failure> {
-        let existing = TableIndex::new(existing.map_or(&[][..], |it| &it.tables));
+        let existing = TableIndex::new(existing.map_or(&[][..], |existing| &existing.tables));
         let translator = Translator::new(Server::from(&plan.source), Server::from(&plan.target));
         let is_restricted = !plan.target.engine.facts().keys.check_changing_columns;
         for (table, expressions) in plan.tables.iter_mut().zip(self.0) {
@@ -73,16 +76,16 @@ impl GeneratedColumns {
                 let target_name = table.target.columns[position].name.clone();
                 let before = earlier
                     .iter()
-                    .find(|it| it.source.full_name() == name)
-                    .map(|it| &it.target);
+                    .find(|table| table.source.full_name() == name)
+                    .map(|table| &table.target);
                 let computed = match (
-                    found.and_then(|it| it.column(&target_name)),
-                    before.and_then(|it| it.column(&target_name)),
+                    found.and_then(|table| table.column(&target_name)),
+                    before.and_then(|table| table.column(&target_name)),
                 ) {
                     (Some(own), _) => own
                         .generated
                         .clone()
-                        .map(|it| (it, Vec::new()))
+                        .map(|generated| (generated, Vec::new()))
                         .ok_or_else(|| IS_ORDINARY.to_owned()),
                     (None, Some(own)) if own.generated.is_none() => Err(IS_ORDINARY.to_owned()),
                     _ => translate(
@@ -96,8 +99,9 @@ impl GeneratedColumns {
                 let source = &expressions[column];
                 match computed {
                     Ok((computed, caveats)) => {
-                        plan.notes
-                            .extend(caveats.iter().map(|it| format!("{name}.{column}: {it}")));
+                        for caveat in caveats {
+                            plan.notes.push(format!("{name}.{column}: {caveat}"));
+                        }
                         plan.notes.extend(
                             virtual_note(&name, column, source).filter(|_| !computed.stored),
                         );
@@ -107,8 +111,8 @@ impl GeneratedColumns {
                         let verdicts = table
                             .columns
                             .iter_mut()
-                            .filter(|it| it.column == target_name);
-                        verdicts.for_each(|it| it.generated = true);
+                            .filter(|verdict| verdict.column == target_name);
+                        verdicts.for_each(|verdict| verdict.generated = true);
                         let omission = omitted_expression(&name, column, source, &why);
                         plan.notes.push(omission.reason.clone());
                         plan.omissions.push(omission);
@@ -156,7 +160,7 @@ fn omitted_expression(
 
 fn row_position(table: &TablePlan, source_name: &str) -> Option<usize> {
     let mut rows = table.rows().columns.iter();
-    rows.position(|it| table.source_name(&it.name) == source_name)
+    rows.position(|column| table.source_name(&column.name) == source_name)
 }
 
 /// Orders the expressions so that each follows those of the columns that it reads.
@@ -174,7 +178,7 @@ fn in_dependency_order<'a>(
     let mut waiting = Vec::from_iter(
         expressions
             .iter()
-            .map(|it| (it, inputs(it.0, it.1).unwrap_or_default())),
+            .map(|entry| (entry, inputs(entry.0, entry.1).unwrap_or_default())),
     );
     let mut ordered = Vec::new();
     while !waiting.is_empty() {
@@ -218,23 +222,25 @@ fn translate(
         )
         .map_err(|reason| reason.to_string())?;
     let inputs = || translated.columns.iter();
-    let is_foreign_key = |name: &String| {
-        target
-            .foreign_keys
-            .iter()
-            .any(|key| key.columns.contains(name))
-    };
+    let key_columns = Vec::from_iter(target.foreign_keys.iter().flat_map(|key| &key.columns));
+    let is_foreign_key = |name: &String| key_columns.contains(&name);
     let is_set_by_server = |name: &String| {
-        is_foreign_key(name) || target.column(name).is_some_and(|it| it.auto_increment)
+        is_foreign_key(name)
+            || target
+                .column(name)
+                .is_some_and(|column| column.auto_increment)
     };
     let is_changed = |name: &String| table.changes_meaning(name);
     let is_generated = |name: &String| generated.contains_key(table.source_name(name));
     let is_uncomputed = |name: &String| {
-        is_generated(name) && target.column(name).is_none_or(|it| it.generated.is_none())
+        is_generated(name)
+            && target
+                .column(name)
+                .is_none_or(|column| column.generated.is_none())
     };
-    let is_later = |name: &String| {
-        is_generated(name) && target.columns[position..].iter().any(|it| it.name == *name)
-    };
+    let later = &target.columns[position..];
+    let is_later =
+        |name: &String| is_generated(name) && later.iter().any(|column| column.name == *name);
     let obstacles = [
         (
             target.change_key().contains(&column.name) || is_foreign_key(&column.name),
@@ -275,10 +281,10 @@ impl ColumnVerdict {
     pub(crate) fn keeps_meaning(&self) -> bool {
         use Conversion as C;
         self.encoding.is_none()
-            && self.converter().is_none_or(|it| {
-                it.clause().is_none()
+            && self.converter().is_none_or(|converter| {
+                converter.clause().is_none()
                     && matches!(
-                        it.standard(),
+                        converter.standard(),
                         Some(C::ZeroDateToInfinity | C::Reinterpret(CanonicalType::Bool))
                     )
             })
@@ -291,7 +297,7 @@ impl TablePlan {
         let converter = self
             .columns
             .iter()
-            .find(|it| it.column == column)?
+            .find(|verdict| verdict.column == column)?
             .converter()?;
         converter.time_zone().map(|zone| zone.name().to_owned())
     }
@@ -310,12 +316,12 @@ impl TablePlan {
         let is_converted = self
             .columns
             .iter()
-            .any(|it| it.column == name && !it.keeps_meaning());
+            .any(|verdict| verdict.column == name && !verdict.keeps_meaning());
         let follows_renames = self.rule.iter().any(|rule| rule.renames_in_expressions);
-        rule.is_some_and(|it| {
-            (it.rename.is_some() && !follows_renames)
-                || it.stored_as.is_some()
-                || it.changes_values()
+        rule.is_some_and(|rule| {
+            (rule.rename.is_some() && !follows_renames)
+                || rule.stored_as.is_some()
+                || rule.changes_values()
         }) || (is_converted && self.time_zone_name(name).is_none())
     }
 
@@ -337,7 +343,7 @@ impl TablePlan {
             .source
             .columns
             .iter_mut()
-            .filter(|it| it.name == name)
+            .filter(|column| column.name == name)
             .chain(shaped)
         {
             column.generated = Some(source.clone());

@@ -203,7 +203,8 @@ impl TablePlan {
     /// how to convert a value.
     pub fn source_side(&self) -> TablePlan {
         let mut losses = self.columns.iter().flat_map(|column| &column.losses);
-        let converts = losses.any(|it| it.accepted || it.loss == Loss::StorageClass);
+        let converts =
+            losses.any(|possible| possible.accepted || possible.loss == Loss::StorageClass);
         TablePlan {
             source: self.source.clone(),
             split: self.split.without_bounds(),
@@ -471,7 +472,10 @@ fn with_derived_rules(
     others: &[TablePlan],
 ) -> Result<JobSpec, Failure> {
     let sources = Vec::from_iter(catalog.tables.iter().map(|table| &table.schema));
-    let existing = catalog.there.as_ref().map_or(&[][..], |it| &it.tables);
+    let existing = catalog
+        .there
+        .as_ref()
+        .map_or(&[][..], |existing| &existing.tables);
     let mut spec = spec.clone();
     scope::inherit_filters(&mut spec, catalog.source.engine, &sources, others)?;
     scope::add_shard_filters(&mut spec, catalog.source.engine, &sources, others)?;

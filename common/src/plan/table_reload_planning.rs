@@ -25,14 +25,16 @@ impl Plan {
         };
         let mut retired = self.strategy.retired_items.remove(&no).unwrap_or_default();
         add_items(&mut retired, &old.target);
-        retired.columns.retain(|it| new.column(&it.name).is_none());
+        retired
+            .columns
+            .retain(|column| new.column(&column.name).is_none());
         retired
             .indexes
-            .retain(|it| new.indexes.iter().all(|kept| kept.name != it.name));
-        retired.checks.retain(|it| !new.checks.contains(it));
+            .retain(|index| new.indexes.iter().all(|kept| kept.name != index.name));
+        retired.checks.retain(|check| !new.checks.contains(check));
         retired
             .foreign_keys
-            .retain(|it| !new.foreign_keys.contains(it));
+            .retain(|key| !new.foreign_keys.contains(key));
         if retired != TableSchema::default() {
             self.strategy.retired_items.insert(no, retired);
         }
@@ -50,7 +52,7 @@ impl Plan {
         for (no, retired) in &self.strategy.retired_items {
             let live = self.tables.get(no.0 as usize);
             let is_lost = !altered.contains_key(no);
-            if live.is_some_and(|it| it.source.place() == staging.source.place())
+            if live.is_some_and(|live| live.source.place() == staging.source.place())
                 && (is_lost || spec.drift == DriftMode::Stop)
             {
                 let mut retired = retired.clone();
@@ -112,9 +114,9 @@ impl Plan {
         if engine != self.source.engine || !engine.facts().takes_any_value {
             return;
         }
-        let sources = self.tables.iter().map(|it| &it.source);
-        let planned = BTreeMap::from_iter(sources.map(|it| (it.full_name(), it)));
-        for table in catalog.tables.iter_mut().map(|it| &mut it.schema) {
+        let sources = self.tables.iter().map(|table| &table.source);
+        let planned = BTreeMap::from_iter(sources.map(|table| (table.full_name(), table)));
+        for table in catalog.tables.iter_mut().map(|table| &mut table.schema) {
             let Some(planned) = planned.get(&table.full_name()) else {
                 continue;
             };
@@ -150,14 +152,14 @@ impl Plan {
             };
             let mut rule = stated[*at].clone();
             rule.columns
-                .retain(|it| table.source.column(&it.column).is_some());
+                .retain(|column| table.source.column(&column.column).is_some());
             // After a cutover, the application may have renamed the target's table and columns.
             let current = table.rule.as_ref();
-            rule.rename = current.and_then(|it| it.rename.clone());
+            rule.rename = current.and_then(|rule| rule.rename.clone());
             for column in &mut rule.columns {
-                column.rename = current.and_then(|it| it.of(&column.column)?.rename.clone());
+                column.rename = current.and_then(|rule| rule.of(&column.column)?.rename.clone());
             }
-            for planned in table.rule.iter().flat_map(|it| &it.columns) {
+            for planned in table.rule.iter().flat_map(|rule| &rule.columns) {
                 if rule.of(&planned.column).is_none() {
                     rule.columns.push(planned.clone());
                 }
@@ -198,20 +200,19 @@ impl TablePlan {
         let table = now.full_name();
         for (row, verdict) in self.rows().copied_columns().zip(&self.columns) {
             let origin = ColumnOrigin::Kept(self.source_name(&row.name).to_owned());
-            let Some((name, _)) = origins.iter().find(|(_, it)| **it == origin) else {
+            let Some((name, _)) = origins.iter().find(|(_, other)| **other == origin) else {
                 continue;
             };
             // A cast is accepted only for the type that the user has seen.
             let has_same_type = now
                 .column(name)
-                .is_some_and(|it| it.native_type == verdict.from);
+                .is_some_and(|column| column.native_type == verdict.from);
             let column = format!("{table}.{name}");
-            for possible in verdict.losses.iter().filter(|it| it.accepted) {
+            for possible in verdict.losses.iter().filter(|possible| possible.accepted) {
                 let loss = possible.loss;
-                let is_stated = spec
-                    .accept
-                    .iter()
-                    .any(|it| it.loss == loss && Pattern::stored(&it.column).is_match(&column));
+                let is_stated = spec.accept.iter().any(|acceptance| {
+                    acceptance.loss == loss && Pattern::stored(&acceptance.column).is_match(&column)
+                });
                 if !is_stated && (has_same_type || loss != Loss::TypeCast) {
                     spec.accept
                         .push(LossAcceptance::conversion(loss, escape(&column)));

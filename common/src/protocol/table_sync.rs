@@ -103,8 +103,9 @@ impl FinishedWork {
         let swap = checkpoint
             .joining
             .as_deref()
-            .filter(|it| it.tables.is_empty());
-        let lacks_swap = self.swapped.is_some() && swap.map(|it| &it.job) != self.swapped.as_ref();
+            .filter(|joining| joining.tables.is_empty());
+        let lacks_swap =
+            self.swapped.is_some() && swap.map(|swap| &swap.job) != self.swapped.as_ref();
         sealed < self.sealed
             || position < self.position
             || (position == self.position && lacks_swap)
@@ -116,12 +117,15 @@ impl SyncContext {
     pub fn is_only_requested(&self) -> bool {
         self.mode == SyncMode::KeptPosition
             && self.new_target.is_none()
-            && self.tables.values().all(|it| *it == StaleCause::Requested)
+            && self
+                .tables
+                .values()
+                .all(|cause| *cause == StaleCause::Requested)
     }
 
     /// Returns whether the sync restores the definitions of every table, including unsynced ones.
     pub fn restores_all_definitions(&self) -> bool {
-        self.new_target.is_some() || self.request.iter().any(|it| it.repairs_schema)
+        self.new_target.is_some() || self.request.iter().any(|request| request.repairs_schema)
     }
 
     /// Returns whether the sync leaves some of the plan's tables alone, which can then keep flowing.
@@ -143,7 +147,8 @@ impl SyncContext {
     pub fn stale_tables(&self, checkpoint: &Checkpoint) -> BTreeSet<TableNo> {
         let is_stale = |no: TableNo, cause: StaleCause| {
             let suspension = checkpoint.apart.aside.get(&no);
-            cause != StaleCause::Requested && suspension.is_none_or(|it| it.stale_cause().is_some())
+            cause != StaleCause::Requested
+                && suspension.is_none_or(|suspension| suspension.stale_cause().is_some())
         };
         let stale = self
             .tables

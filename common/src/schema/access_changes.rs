@@ -86,7 +86,7 @@ impl SharedAccess {
     /// although the plan lacks it.
     pub fn secured_tables(&self, plan: &Plan, spec: &JobSpec) -> BTreeSet<String> {
         let tables =
-            unplanned_security(plan, spec).filter(|it| self.secured_tables.contains(&it.0));
+            unplanned_security(plan, spec).filter(|entry| self.secured_tables.contains(&entry.0));
         tables.map(|(_, table)| table.source.full_name()).collect()
     }
 

@@ -167,7 +167,8 @@ pub fn rules_for_job(
     let excluded = excluded_schemas(&rules, spec);
     for rule in &mut rules {
         // An excluded schema may belong to the target's provider.
-        rule.optional |= rule.table.is_none() && excluded.iter().any(|it| rule.is_in_schema(it));
+        rule.optional |=
+            rule.table.is_none() && excluded.iter().any(|schema| rule.is_in_schema(schema));
         let table = rule.table.as_ref().map(|name| tables[name]);
         if let Some(table) = table.filter(|table| table.rule.is_some()) {
             // The table's rule may have dropped or renamed the column of a privilege.

@@ -234,17 +234,17 @@ pub fn row_security_removals(
 ) -> BTreeMap<String, SchemaObject> {
     let current = current
         .iter()
-        .filter(|it| it.kind == SchemaObject::ROW_SECURITY);
-    let current = BTreeMap::from_iter(current.map(|it| (unquoted(&it.name), it)));
+        .filter(|object| object.kind == SchemaObject::ROW_SECURITY);
+    let current = BTreeMap::from_iter(current.map(|object| (unquoted(&object.name), object)));
     let mut removals = BTreeMap::new();
     for object in former
         .iter()
-        .filter(|it| it.kind == SchemaObject::ROW_SECURITY)
+        .filter(|object| object.kind == SchemaObject::ROW_SECURITY)
     {
         let name = unquoted(&object.name);
         let mut statements = Vec::new();
         for (verb, opposite) in [("ENABLE", "DISABLE"), ("FORCE", "NO FORCE")] {
-            let is_set = |it: &SchemaObject| sets_row_security(it, verb);
+            let is_set = |object: &SchemaObject| sets_row_security(object, verb);
             if is_set(object) && !current.get(&name).is_some_and(|now| is_set(now)) {
                 let table = &object.name;
                 statements.push(format!("ALTER TABLE {table} {opposite} ROW LEVEL SECURITY"));

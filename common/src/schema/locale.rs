@@ -39,7 +39,7 @@ impl DatabaseLocale {
     /// Returns the settings that `other` does not share, as options of `CREATE DATABASE`.
     pub fn options_unlike(&self, other: &DatabaseLocale) -> Vec<String> {
         let unlike = self.settings.iter().filter(|(name, value)| {
-            other.settings.get(*name).map(|it| normalize(it)) != Some(normalize(value))
+            other.settings.get(*name).map(|setting| normalize(setting)) != Some(normalize(value))
         });
         Vec::from_iter(
             unlike.map(|(name, value)| format!("{name} '{}'", value.replace('\'', "''"))),

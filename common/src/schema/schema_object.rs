@@ -50,7 +50,7 @@ impl SchemaObject {
         };
         let quoted = name[..at]
             .strip_prefix('"')
-            .and_then(|it| it.strip_suffix('"'));
+            .and_then(|rest| rest.strip_suffix('"'));
         (
             Some(quoted.unwrap_or(&name[..at]).replace("\"\"", "\"")),
             &name[at + 1..],

@@ -59,7 +59,7 @@ pub(super) fn split(text: &str) -> (Option<&str>, Option<&str>) {
 }
 
 fn parse_clause(text: &str) -> Result<CastClause, String> {
-    let call = text.strip_suffix(')').and_then(|it| it.split_once('('));
+    let call = text.strip_suffix(')').and_then(|call| call.split_once('('));
     let (name, argument) = call.unwrap_or((text, ""));
     // A shell may have removed the quotes.
     let argument = argument.trim().trim_matches('\'');

@@ -41,7 +41,7 @@ pub(super) fn migrate(document: &mut Document) {
     for side in ["from", "to", "cast"] {
         if let Some(text) = document
             .field(side)
-            .and_then(|it| it.take_field("extended"))
+            .and_then(|field| field.take_field("extended"))
         {
             document.set_field(side, text);
         }

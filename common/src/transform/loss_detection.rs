@@ -41,7 +41,7 @@ impl Transform {
                 ValueFit::Is(same) => found.written = Some(same.into_owned().into()),
                 ValueFit::Becomes(changed) => {
                     found.losses.push(check.loss);
-                    found.written = changed.map(|it| it.into_owned().into());
+                    found.written = changed.map(|cell| cell.into_owned().into());
                 }
             }
         }

@@ -155,7 +155,11 @@ impl Transform {
 
     /// Rounds the fractional seconds that the target cannot store, instead of truncating them.
     pub fn round_times(&mut self) {
-        for check in self.outputs.iter_mut().flat_map(|it| &mut it.value_checks) {
+        for check in self
+            .outputs
+            .iter_mut()
+            .flat_map(|output| &mut output.value_checks)
+        {
             check.rounds_times = true;
         }
     }
@@ -305,7 +309,7 @@ impl Transform {
                 match (cell, change) {
                     (Some(Cow::Borrowed(cell)), Some(change)) => change.of(cell),
                     (Some(Cow::Owned(cell)), Some(change)) => {
-                        change.of(&cell).map(|it| it.into_owned().into())
+                        change.of(&cell).map(|cell| cell.into_owned().into())
                     }
                     (cell, _) => cell,
                 }
@@ -419,7 +423,7 @@ fn compile_column(
         ValueCheck::for_column(verdict, row, target)
     });
     let decoder = verdict
-        .and_then(|it| it.encoding.as_deref())
+        .and_then(|verdict| verdict.encoding.as_deref())
         .map(TextDecoder::new);
     let latin1 = |from: &OutputOrigin| Latin1Check::new(verdict?, row, from);
     let required = !target.nullable;

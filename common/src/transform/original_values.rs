@@ -29,7 +29,9 @@ impl OriginalValues {
         let columns = table.rows().copied_columns().zip(table.written());
         for (at, ((row, original), verdict)) in columns.zip(&mut verdicts).enumerate() {
             if !row.canonical.rounds_to(&original.canonical) {
-                verdict.losses.retain(|it| it.loss != Loss::TypeCast);
+                verdict
+                    .losses
+                    .retain(|possible| possible.loss != Loss::TypeCast);
             }
             if !std::mem::take(&mut verdict.unlike) {
                 continue;

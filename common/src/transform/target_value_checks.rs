@@ -56,9 +56,17 @@ impl ValueCheck {
         row: &Column,
         target: &Column,
     ) -> Vec<ValueCheck> {
-        let mut losses = Vec::from_iter(verdict.losses.iter().map(|it| (it.loss, it.accepted)));
+        let mut losses = Vec::from_iter(
+            verdict
+                .losses
+                .iter()
+                .map(|possible| (possible.loss, possible.accepted)),
+        );
         let conversion = verdict.converter();
-        if conversion.as_ref().is_some_and(|it| !it.can_fail()) {
+        if conversion
+            .as_ref()
+            .is_some_and(|converter| !converter.can_fail())
+        {
             losses.push((Loss::InvalidValue, false));
         }
         // Repair invalid text first, since that can change its length. The others check converted values.
@@ -69,7 +77,9 @@ impl ValueCheck {
                 ..ValueCheck::new(loss, accepted, row, target)?
             })
         };
-        let may_be_inexact = conversion.iter().any(|it| it.inexact_values().is_some());
+        let may_be_inexact = conversion
+            .iter()
+            .any(|converter| converter.inexact_values().is_some());
         let rounding = losses
             .iter()
             .copied()
@@ -154,9 +164,9 @@ impl ValueCheck {
         {
             let next = std::str::from_utf8(truncated)
                 .ok()
-                .and_then(|it| next_time(it, fraction));
-            return next.map_or(ValueFit::Never, |it| {
-                ValueFit::Becomes(Some(it.into_bytes().into()))
+                .and_then(|time| next_time(time, fraction));
+            return next.map_or(ValueFit::Never, |time| {
+                ValueFit::Becomes(Some(time.into_bytes().into()))
             });
         }
         fit
@@ -175,7 +185,11 @@ impl ValueCheck {
                 is_date_out_of_range(cell)
                     && !(self.conversion.is_some() && is_all_zero_date(cell)),
             ),
-            Loss::InvalidValue => match self.conversion.as_ref().and_then(|it| it.apply(cell)) {
+            Loss::InvalidValue => match self
+                .conversion
+                .as_ref()
+                .and_then(|converter| converter.apply(cell))
+            {
                 Some(converted) if converted == cell => ValueFit::Fits,
                 Some(converted) => ValueFit::Is(converted),
                 None => ValueFit::Becomes(None),
@@ -396,7 +410,7 @@ fn check_float_scale<'a>(
     target: &CanonicalType,
 ) -> ValueFit<'a> {
     // NaN and infinity have their own check.
-    let Some(given) = parse::<f64>(cell).filter(|it| it.is_finite()) else {
+    let Some(given) = parse::<f64>(cell).filter(|number| number.is_finite()) else {
         return check_number(cell, row, target);
     };
     let held_as = |number: f64| match target {

@@ -157,7 +157,11 @@ impl RowChecksummer {
             row.clear();
             row.extend(cells.by_ref().take(batch.columns()));
             let hashed = &row[..self.columns.len().min(row.len())];
-            let hashes = match self.originals.as_ref().map(|it| it.as_copied(hashed)) {
+            let hashes = match self
+                .originals
+                .as_ref()
+                .map(|originals| originals.as_copied(hashed))
+            {
                 Some(copied) => self.hash_row(&Vec::from_iter(copied.iter().map(Option::as_deref))),
                 None => self.hash_row(hashed),
             };

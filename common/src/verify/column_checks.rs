@@ -26,7 +26,9 @@ pub fn counted_columns(table: &TableSchema) -> impl Iterator<Item = (usize, &Col
 /// Returns whether a column is generated and stored. System versioning is not an expression.
 pub(crate) fn is_stored_generated(column: &Column) -> bool {
     let generated = column.generated.as_ref();
-    generated.is_some_and(|it| it.stored && !["ROW START", "ROW END"].contains(&&*it.expression))
+    generated.is_some_and(|generated| {
+        generated.stored && !["ROW START", "ROW END"].contains(&&*generated.expression)
+    })
 }
 
 /// Reduces NULL counts by column position to their total and a weighted sum. The digests of a
@@ -75,7 +77,7 @@ impl TablePlan {
             at = self
                 .rows()
                 .copied_columns()
-                .position(|it| it.name == name)?;
+                .position(|column| column.name == name)?;
         }
         let is_changed = self.columns.get(at).is_some_and(|verdict| {
             verdict.unlike || is_converted(verdict) || verdict.loses_values()
@@ -89,9 +91,9 @@ impl TablePlan {
             .rows()
             .columns
             .iter()
-            .filter_map(|it| it.generated.as_ref());
+            .filter_map(|column| column.generated.as_ref());
         generated
-            .map(|it| it.expression.to_lowercase())
+            .map(|generated| generated.expression.to_lowercase())
             .any(|expression| {
                 self.source
                     .copied_columns()
@@ -106,7 +108,10 @@ impl TablePlan {
 
     /// Returns whether a column of the rows is generated, and either side stores its values.
     pub fn has_stored_result(&self, column: &Column) -> bool {
-        let is_virtual = column.generated.as_ref().is_some_and(|it| !it.stored);
+        let is_virtual = column
+            .generated
+            .as_ref()
+            .is_some_and(|generated| !generated.stored);
         is_stored_generated(column)
             || (is_virtual
                 && self
@@ -140,7 +145,7 @@ impl TablePlan {
             let expression = generated.expression.to_lowercase();
             let columns = self.source.copied_columns();
             columns
-                .filter(|it| mentions(&expression, &it.name.to_lowercase()))
+                .filter(|column| mentions(&expression, &column.name.to_lowercase()))
                 .count()
                 > 1
         })
@@ -158,8 +163,8 @@ impl TablePlan {
             let target = self
                 .target
                 .column(&column.name)
-                .or_else(|| targets.find(|it| it.name.eq_ignore_ascii_case(&column.name)));
-            let Some(target) = target.filter(|it| it.generated.is_some()) else {
+                .or_else(|| targets.find(|target| target.name.eq_ignore_ascii_case(&column.name)));
+            let Some(target) = target.filter(|target| target.generated.is_some()) else {
                 continue;
             };
             let plan = plan.get_or_insert_with(|| self.without_bounds());
@@ -181,7 +186,7 @@ pub(super) fn accepts_generated_values(spec: &JobSpec, name: &str) -> bool {
     let mut accepted = spec
         .accept
         .iter()
-        .filter_map(|it| it.pattern_for(Accepted::GeneratedValues));
+        .filter_map(|acceptance| acceptance.pattern_for(Accepted::GeneratedValues));
     accepted.any(|pattern| Pattern::stored(pattern).is_match(name))
 }
 
@@ -194,7 +199,7 @@ fn mentions(expression: &str, name: &str) -> bool {
 
 /// Turns a generated column into the last copied column.
 fn read_last(table: &mut TableSchema, name: &str) {
-    if let Some(at) = table.columns.iter().position(|it| it.name == name) {
+    if let Some(at) = table.columns.iter().position(|column| column.name == name) {
         let mut column = table.columns.remove(at);
         column.generated = None;
         table.columns.push(column);

@@ -22,9 +22,9 @@ pub(super) fn match_target_columns(
     let targets = existing
         .tables
         .iter_mut()
-        .map(|it| ((it.schema.clone(), it.name.to_lowercase()), it));
+        .map(|table| ((table.schema.clone(), table.name.to_lowercase()), table));
     let mut targets = BTreeMap::from_iter(targets);
-    for table in catalog.tables.iter_mut().map(|it| &mut it.schema) {
+    for table in catalog.tables.iter_mut().map(|table| &mut table.schema) {
         let (name, rule) = (
             naming::target_table_ref(spec, table, from, to),
             spec.rule_of(table),
@@ -36,15 +36,15 @@ pub(super) fn match_target_columns(
         for column in table
             .columns
             .iter_mut()
-            .filter(|it| it.generated.is_some() || it.stored_as.is_some())
+            .filter(|column| column.generated.is_some() || column.stored_as.is_some())
         {
             let name = rule
                 .and_then(|rule| rule.of(&column.name))
-                .map_or(&*column.name, |it| it.name());
+                .map_or(&*column.name, |rule| rule.name());
             if let Some(own) = found
                 .columns
                 .iter_mut()
-                .find(|it| it.name.eq_ignore_ascii_case(name))
+                .find(|column| column.name.eq_ignore_ascii_case(name))
             {
                 let is_text = matches!(own.canonical, CanonicalType::Text { .. })
                     && to.dialect().is_called_text(own);
@@ -92,16 +92,21 @@ pub(super) fn compare_all_digits(
         let is_text = engine.dialect().is_called_text(own);
         own.stored_as = target.stored_as.filter(|_| !is_text);
         let column = table.source_name(&row.name);
-        let mut stated = spec.accept.iter().filter(|it| !it.is_implied());
+        let mut stated = spec
+            .accept
+            .iter()
+            .filter(|acceptance| !acceptance.is_implied());
         let is_rounded = !matches!(row.canonical, CanonicalType::Int { .. })
-            && stated.any(|it| it.covers(Loss::NumberRange, &name, column));
+            && stated.any(|acceptance| acceptance.covers(Loss::NumberRange, &name, column));
         if !is_rounded && row.canonical == target.canonical {
             exact.push(no);
         }
     }
     for (no, verdict) in table.columns.iter_mut().enumerate() {
         if exact.contains(&no) && !verdict.is_converted() {
-            verdict.losses.retain(|it| it.loss != Loss::NumberRange);
+            verdict
+                .losses
+                .retain(|possible| possible.loss != Loss::NumberRange);
         }
     }
 }

@@ -69,7 +69,10 @@ pub fn check<'a>(
 ) -> Result<(), Failure> {
     let tables = Vec::from_iter(tables);
     let parents = spec.source.engine().map_or_else(BTreeMap::new, |engine| {
-        table_hierarchy::partition_parent_names(engine, tables.iter().map(|(it, _)| &it.source))
+        table_hierarchy::partition_parent_names(
+            engine,
+            tables.iter().map(|(table, _)| &table.source),
+        )
     });
     let mut totals: BTreeMap<String, (u64, u64)> = BTreeMap::new();
     for (table, changes) in &tables {
@@ -118,7 +121,10 @@ pub fn check_adoption<'a>(
     for (table, changes) in tables {
         // Unless the user named an added table, the target's table may be an unrelated one.
         let pattern = exact_pattern(&table.source.full_name());
-        let is_unnamed = spec.reload.iter().any(|it| !it.within.contains(&pattern));
+        let is_unnamed = spec
+            .reload
+            .iter()
+            .any(|reload| !reload.within.contains(&pattern));
         let lost = changes.deleted + changes.overwritten;
         let is_unknown = table.has_incomparable_column() && changes.target_rows > 0;
         if is_unnamed && (lost > 0 || is_unknown) {

@@ -63,8 +63,8 @@ pub fn plan_verification(
         .strategy
         .inventory
         .omitted()
-        .filter(|it| it.kind == HIDDEN_KIND);
-    plan.notes = hidden.map(|it| it.note.clone()).collect();
+        .filter(|item| item.kind == HIDDEN_KIND);
+    plan.notes = hidden.map(|item| item.note.clone()).collect();
     compare_schemas(&mut plan, spec, &existing, lagging);
     let filter = ColumnFilter::new(&options);
     filter.check(&options, &plan.tables)?;
@@ -352,8 +352,8 @@ impl ColumnFilter<'_> {
             tables.iter().any(|table| {
                 let name = table.source.full_name();
                 let columns = table.rows().columns.iter();
-                let mut columns =
-                    columns.filter(|it| it.generated.is_none() || is_stored_generated(it));
+                let mut columns = columns
+                    .filter(|column| column.generated.is_none() || is_stored_generated(column));
                 columns.any(|column| glob.is_match(&format!("{name}.{}", column.name)))
             })
         };
@@ -469,7 +469,7 @@ fn require_planned_conversions(
         };
         if let Some(existing) = existing
             .as_ref()
-            .filter(|it| it.canonical != planned.canonical)
+            .filter(|existing| existing.canonical != planned.canonical)
             && clause(existing) != clause(planned)
         {
             return Err(format!(
@@ -591,7 +591,7 @@ pub(super) fn unchanged_column_index(table: &TablePlan, name: &str) -> Option<us
             table
                 .columns
                 .get(*index)
-                .is_none_or(|it| !it.is_converted())
+                .is_none_or(|verdict| !verdict.is_converted())
         })
 }
 

@@ -49,7 +49,7 @@ pub fn source_schema_changes(
     let present = BTreeMap::from_iter(
         now.tables
             .iter()
-            .map(|it| (it.source.full_name(), &it.source)),
+            .map(|table| (table.source.full_name(), &table.source)),
     );
     // Between engines, another version of Sterna or other sampled values can translate a table
     // differently.
@@ -61,8 +61,8 @@ pub fn source_schema_changes(
     };
     let is_unchanged = |source: &&TableSchema| {
         now.source.engine != now.target.engine
-            && present.get(&source.full_name()).is_some_and(|it| {
-                TableDifference::by_name(now.source.engine, source, it)
+            && present.get(&source.full_name()).is_some_and(|current| {
+                TableDifference::by_name(now.source.engine, source, current)
                     .changes
                     .iter()
                     .all(is_untranslated)
@@ -71,7 +71,7 @@ pub fn source_schema_changes(
     let unchanged = BTreeSet::from_iter(
         tables
             .iter()
-            .map(|it| &it.source)
+            .map(|table| &table.source)
             .filter(is_unchanged)
             .map(TableSchema::full_name),
     );
@@ -84,7 +84,7 @@ pub fn source_schema_changes(
     }
     let remaining = BTreeSet::from_iter(now.objects.iter().map(|item| (&item.kind, &item.name)));
     // The retained copy of a dropped table must stay protected.
-    let kept = BTreeSet::from_iter(now.tables.iter().map(|it| it.target.full_name()));
+    let kept = BTreeSet::from_iter(now.tables.iter().map(|table| table.target.full_name()));
     for object in objects.iter().filter(|item| !item.is_value()) {
         let is_retained =
             object.kind == SchemaObject::ROW_SECURITY && !kept.contains(&unquoted(&object.name));
@@ -175,8 +175,8 @@ pub fn altered_table_differences(
 /// reported as dropped on the source.
 pub fn mark_target_only(mut diff: SchemaDifference, plan: &Plan) -> SchemaDifference {
     let was_planned = |table: &TableSchema| {
-        table.indexes.iter().any(|it| it.name == diff.name)
-            || table.foreign_keys.iter().any(|it| it.name == diff.name)
+        table.indexes.iter().any(|index| index.name == diff.name)
+            || table.foreign_keys.iter().any(|key| key.name == diff.name)
     };
     diff.is_target_only = diff.expected.is_none()
         && ["index", "foreign_key"].contains(&diff.kind.as_str())

@@ -91,7 +91,7 @@ pub(crate) fn reported_queue(
     let mut queue = queued_jobs(state, view);
     queue.retain(|id, shortage| {
         let progress = view.progress.get(id);
-        let waited_ms = progress.map(|it| view.now.since(it.progressed_at));
+        let waited_ms = progress.map(|progress| view.now.since(progress.progressed_at));
         !shortage.is_undecided() || waited_ms >= Some(UNDECIDED_GRACE_MS)
     });
     let mut queue = Vec::from_iter(queue);

@@ -23,8 +23,8 @@ pub(super) fn awaited_member<'a>(state: &'a State, job: &Job) -> Option<&'a Job>
         let members = state.group_members(&job.group()?.name).into_iter();
         return members
             .skip(1)
-            .map(|(_, it)| it)
-            .find(|it| lifts_source(it));
+            .map(|(_, member)| member)
+            .find(|member| lifts_source(member));
     }
     let starts_together = || {
         job.spec.fills_shard() || (job.spec.follow == FollowMode::Live && job.spec.moves_server())
@@ -41,11 +41,11 @@ pub(super) fn awaited_member<'a>(state: &'a State, job: &Job) -> Option<&'a Job>
     let group = job.group().filter(|_| {
         (job.spec.is_merged() || verifies) && job.is_group_member() && job.ending().is_none()
     })?;
-    let index = |other: &Job| other.group().map_or(0, |it| it.index);
+    let index = |other: &Job| other.group().map_or(0, |group| group.index);
     let members = state.group_members(&group.name).into_iter();
     let mut others = members
-        .map(|(_, it)| it)
-        .filter(|it| index(it) != group.index);
+        .map(|(_, member)| member)
+        .filter(|member| index(member) != group.index);
     if job.is_cutting_over() {
         let is_ahead =
             |other: &&Job| runs_ddl(other) || (index(other) < group.index && awaits_ddl(other));
@@ -70,7 +70,7 @@ fn member_with_earlier_reload<'a>(state: &'a State, reload: &Job) -> Option<&'a 
     let first = state
         .active_jobs()
         .filter_map(|(_, job)| job.spec.reload.as_ref())
-        .find(|it| members.contains(&it.of))?;
+        .find(|reload| members.contains(&reload.of))?;
     state.job(first.of).filter(|_| first.of != own)
 }
 

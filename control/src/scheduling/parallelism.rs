@@ -141,7 +141,7 @@ impl Parallelism {
             scaling: view
                 .progress
                 .get(&id)
-                .map(|it| it.scaling)
+                .map(|progress| progress.scaling)
                 .unwrap_or_default(),
             other_tasks,
         }
@@ -172,7 +172,7 @@ pub fn workers_desired(state: &State, view: &ClusterView) -> u32 {
     let mut slots: u32 = started.map(slots_needed).sum();
     let without_slot = queued
         .values()
-        .filter(|it| matches!(it, Shortage::WorkerSlot | Shortage::GroupSlots(_)));
+        .filter(|shortage| matches!(shortage, Shortage::WorkerSlot | Shortage::GroupSlots(_)));
     let without_slot = without_slot.count() as u32;
     if without_slot > 0 {
         // Paused and failed jobs run nothing, but their slots are not available for admission.

@@ -143,12 +143,12 @@ impl PlanningInput {
             return Ok(plan_assessment(catalog, &self.spec, seed, self.slots)?.in_group(self.group));
         }
         if !self.spec.purpose.is_migration() {
-            let spec = self.followed.as_ref().map(|it| {
-                it.restore_inferred_types(&mut catalog);
+            let spec = self.followed.as_ref().map(|followed| {
+                followed.restore_inferred_types(&mut catalog);
                 // The followed plan says what each table has inherited.
                 catalog.findings.inherited_rules.clear();
-                let mut spec = it.with_current_names(&self.spec);
-                it.omit_unlike_columns(&mut spec);
+                let mut spec = followed.with_current_names(&self.spec);
+                followed.omit_unlike_columns(&mut spec);
                 plan::with_applicable_rules(&spec, &catalog)
             });
             let spec = spec.as_ref().unwrap_or(&self.spec);

@@ -74,7 +74,12 @@ fn observe_job(state: &State, view: &ClusterView, id: JobId, job: &Job) -> JobPr
             has_progressed |= is_advancing(job, limits, (previous, report), age_ms);
         }
         if !is_throttled {
-            add_bulk_unit(&mut activity, job, previous.map(|(_, it)| it), report);
+            add_bulk_unit(
+                &mut activity,
+                job,
+                previous.map(|(_, report)| report),
+                report,
+            );
         }
         units.insert(report.lease, (started_at, report.clone()));
     }

@@ -237,7 +237,8 @@ impl<'a> JobScheduler<'a> {
             return Some(worker);
         }
         let connected = self.connected_worker.filter(|_| task.attempts == 0);
-        let connected = connected.and_then(|it| slots.find_free(id, |worker| worker == it));
+        let connected =
+            connected.and_then(|connected| slots.find_free(id, |worker| worker == connected));
         match (kind.first_member(), self.job.replay_worker) {
             _ if kind.is_endless() => slots.find_for_stream(id),
             _ if kind.reads_snapshot() => self.capacity.take_reader(id, slots, may_overcommit),
@@ -479,7 +480,7 @@ fn awaits_other_table(job: &Job, partition: PartitionNo) -> bool {
     let earlier = table.and_then(|(plan, no)| plan.strategy.copied_after.get(&no));
     earlier.into_iter().flatten().any(|no| {
         let totals = job.totals.get(no.0 as usize);
-        totals.is_some_and(|it| it.committed < it.partitions)
+        totals.is_some_and(|totals| totals.committed < totals.partitions)
     })
 }
 

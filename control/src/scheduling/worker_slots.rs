@@ -159,7 +159,11 @@ impl<'a> WorkerSlots<'a> {
             if age_ms < STREAM_START_MS && task.attempts == 0 && job.outage.is_none() {
                 return None;
             }
-            let Some(usage) = self.by_worker.get(&worker).filter(|it| it.streams > 1) else {
+            let Some(usage) = self
+                .by_worker
+                .get(&worker)
+                .filter(|usage| usage.streams > 1)
+            else {
                 continue;
             };
             let load = usage.share(usage.streams);
@@ -191,7 +195,7 @@ impl<'a> WorkerSlots<'a> {
             let usage = self.by_worker[&worker];
             let age_ms = state
                 .worker(worker)
-                .map(|it| self.view.now.since(it.joined_at));
+                .map(|worker| self.view.now.since(worker.joined_at));
             usage.share(usage.streams + 1) < load && age_ms >= Some(REBALANCE_AFTER_MS)
         })
     }

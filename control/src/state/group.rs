@@ -38,11 +38,11 @@ impl Job {
     }
 
     pub(crate) fn group_run(&self) -> Option<JobId> {
-        self.membership.map(|it| it.run)
+        self.membership.map(|membership| membership.run)
     }
 
     fn is_finishing(&self) -> bool {
-        self.is_finished() || self.ending().is_some_and(|it| it != Ending::Failed)
+        self.is_finished() || self.ending().is_some_and(|ending| ending != Ending::Failed)
     }
 
     /// Returns whether the pattern matches a table that the job has planned or has seen created.
@@ -59,7 +59,7 @@ impl Job {
             include: vec![pattern.to_owned()],
             ..self.spec.clone()
         };
-        self.tables.new.iter().any(|it| spec.chooses(it))
+        self.tables.new.iter().any(|table| spec.chooses(table))
     }
 
     fn set_group(&mut self, group: &GroupMember) {
@@ -94,7 +94,7 @@ impl State {
         };
         let mut members =
             Vec::from_iter(self.jobs().filter(|(_, job)| job.group_run() == Some(run)));
-        members.sort_by_key(|(_, job)| job.group().map(|it| it.index));
+        members.sort_by_key(|(_, job)| job.group().map(|group| group.index));
         members.into_iter().map(|(id, _)| id).collect()
     }
 
@@ -171,7 +171,7 @@ impl State {
     ) -> Result<Applied, Rejected> {
         let primary = self.primary_of(name)?;
         let shown = self.remaining_members(primary, Job::is_finished)[0];
-        if before.is_some_and(|it| *it != *self.jobs[&shown].spec.throttle) {
+        if before.is_some_and(|throttle| *throttle != *self.jobs[&shown].spec.throttle) {
             let what = "the group's options were changed concurrently; try again";
             return Err(Rejected::WrongState(what.to_owned()));
         }
@@ -212,7 +212,10 @@ impl State {
         });
         let mut tables = BTreeMap::<JobId, Vec<String>>::new();
         for pattern in patterns {
-            let stream = |id: &JobId| self.stream_of(*id).map_or(&self.jobs[id], |(_, it)| it);
+            let stream = |id: &JobId| {
+                self.stream_of(*id)
+                    .map_or(&self.jobs[id], |(_, stream)| stream)
+            };
             let is_new = members
                 .iter()
                 .any(|id| stream(id).has_noticed_table(pattern));
@@ -465,7 +468,8 @@ fn check_regrouping(
     };
     let is_unchanged = !has_cancelled
         && BTreeSet::from_iter(&known.members) == BTreeSet::from_iter(&group.members);
-    let is_excluded = matches!(&group.kind, GroupKind::Server(it) if !it.selects(known.label()));
+    let is_excluded =
+        matches!(&group.kind, GroupKind::Server(server) if !server.selects(known.label()));
     let what = if !is_same_layout {
         format!(
             "the shards or sources of group {} cannot change; cancel it first",

@@ -46,10 +46,12 @@ impl State {
         };
         let members = self.members_with(id);
         let position = |job: &Job| {
-            let attempt = job.attempt().filter(|it| it.step.is_before_commit());
+            let attempt = job
+                .attempt()
+                .filter(|attempt| attempt.step.is_before_commit());
             (
                 job.active_side(),
-                attempt.map(|it| (it.round, it.stopped_at)),
+                attempt.map(|attempt| (attempt.round, attempt.stopped_at)),
             )
         };
         if members.len() != group.members.len() || members.get(group.index) != Some(&id) {

@@ -10,12 +10,15 @@ impl State {
     fn starting_members(&self, job: &Job) -> Vec<(Endpoint, Endpoint)> {
         let group = job
             .group()
-            .filter(|it| it.is_primary() && job.is_group_member() && job.plan.is_none());
+            .filter(|group| group.is_primary() && job.is_group_member() && job.plan.is_none());
         let members = group
             .into_iter()
-            .flat_map(|it| self.group_members(&it.name));
-        let starting = members.filter(|(_, it)| it.plan.is_none() || it.phase() == Phase::Creating);
-        Vec::from_iter(starting.map(|(_, it)| (it.spec.source.clone(), it.spec.target.clone())))
+            .flat_map(|group| self.group_members(&group.name));
+        let starting = members
+            .filter(|(_, member)| member.plan.is_none() || member.phase() == Phase::Creating);
+        Vec::from_iter(
+            starting.map(|(_, member)| (member.spec.source.clone(), member.spec.target.clone())),
+        )
     }
 
     fn first_shard(&self, job: &Job) -> Option<Box<Endpoint>> {
@@ -32,7 +35,7 @@ impl State {
             Some(group) => Vec::from_iter(
                 self.group_members(&group.name)
                     .iter()
-                    .map(|it| it.1.spec.source.clone()),
+                    .map(|member| member.1.spec.source.clone()),
             ),
             None => job.spec.merged_sources.clone(),
         }

@@ -70,7 +70,11 @@ impl State {
             return;
         }
         let reloads = self.jobs().filter(|(_, job)| {
-            job.spec.reload.as_ref().is_some_and(|it| it.of == id) && !job.is_finished()
+            job.spec
+                .reload
+                .as_ref()
+                .is_some_and(|reload| reload.of == id)
+                && !job.is_finished()
         });
         let mut numbers = Vec::from_iter(reloads.map(|(reload, _)| reload.0..reload.0 + 1));
         let (first, end) = (last_saved + 1, self.next_job + 1);
@@ -280,7 +284,9 @@ impl Job {
     /// Returns whether a write block of this job stops the writes to `side` while it is inactive.
     pub(super) fn has_own_write_block(&self, side: Side) -> bool {
         (side == Side::Target || self.spec.cutover.stop.is_triggers())
-            && !self.group().is_some_and(|it| it.leaves_to_primary(side))
+            && !self
+                .group()
+                .is_some_and(|group| group.leaves_to_primary(side))
     }
 
     /// Returns whether `ledger` has every partition that the job recorded as committed.

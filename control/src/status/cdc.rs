@@ -326,7 +326,9 @@ fn reload_advice(table: &str, failure: &Failure) -> String {
         return format!("fix the cause ({})", failure.fixes.join("; "));
     }
     let remedies = failure.remedies().into_iter();
-    let steps = remedies.filter(|it| it.action.is_none()).map(|it| it.step);
+    let steps = remedies
+        .filter(|remedy| remedy.action.is_none())
+        .map(|remedy| remedy.step);
     match steps.min_by_key(|step| !step.contains(table)) {
         Some(step) => format!("fix the cause ({step})"),
         None => "fix the cause".to_owned(),
@@ -344,7 +346,8 @@ fn kept_table_note(job: &Job, table: &TablePlan) -> String {
 
 /// Returns the note for a table that was created on the source after the job was planned.
 fn new_table_note(job: &Job, table: &str) -> String {
-    let is_added = job.spec.has_added_tables && job.spec.include.iter().any(|it| it == table);
+    let is_added =
+        job.spec.has_added_tables && job.spec.include.iter().any(|pattern| pattern == table);
     if is_added && !job.reloads.failed.contains_key(table) {
         return format!("{table} was added to the job and is not copied yet");
     }

@@ -94,7 +94,7 @@ pub(super) fn describe_wait(
     job: &Job,
     view: Option<&ClusterView>,
 ) -> Option<String> {
-    let attempt = job.attempt().filter(|it| !it.step.is_over())?;
+    let attempt = job.attempt().filter(|attempt| !attempt.step.is_over())?;
     if state.slots() == 0 {
         return Some("a worker".to_owned());
     }
@@ -210,19 +210,21 @@ fn reverse_status(
             job.spec.target.url, job.spec.source.url
         ));
     }
-    let reported = follow_status(stream, reverse, view).filter(|it| it.lag_bytes.is_some());
-    let lag_ms = reported.as_ref().and_then(|it| it.lag_ms);
+    let reported = follow_status(stream, reverse, view).filter(|status| status.lag_bytes.is_some());
+    let lag_ms = reported.as_ref().and_then(|status| status.lag_ms);
     let mut warnings = reverse_warnings(job, reverse, closed);
     warnings.extend(reported.and_then(|follow| follow.warning.filter(|_| !follow.in_sync)));
     if (warnings.is_empty() || reverse.intent == Intent::Pause) && !closed {
         warnings.extend(describe_interruption(state, (stream, reverse), view));
     }
-    let reports = view.into_iter().flat_map(|it| it.observations().values());
-    let mut shard_warnings = reports.flat_map(|it| &it.shard_warnings);
+    let reports = view
+        .into_iter()
+        .flat_map(|view| view.observations().values());
+    let mut shard_warnings = reports.flat_map(|report| &report.shard_warnings);
     warnings.extend(
         shard_warnings
-            .find(|it| it.0 == stream)
-            .map(|it| it.1.clone()),
+            .find(|warning| warning.0 == stream)
+            .map(|warning| warning.1.clone()),
     );
     Some(ReverseStatus {
         job: reverse.spec.name.clone(),

@@ -30,7 +30,7 @@ const KEYS_PER_TABLE_MS: u64 = 2;
 fn latest_measurement(view: &ClusterView, job: &Job) -> Option<DowntimeMeasurement> {
     let reports = view.observations().values();
     let all = reports.filter_map(|report| report.downtimes.get(&job.uid.0));
-    all.max_by_key(|it| it.task).cloned()
+    all.max_by_key(|measurement| measurement.task).cloned()
 }
 
 /// Returns the response times of the first cutover, in the direction of the next switch.
@@ -71,12 +71,12 @@ pub fn estimate_downtime_ms(state: &State, view: &ClusterView, id: JobId) -> Opt
 fn busiest_server_ms(members: &[(&str, u64)]) -> u64 {
     let mut servers: Vec<(&str, u64)> = Vec::new();
     for &(url, ms) in members {
-        match servers.iter().position(|it| shares_host(it.0, url)) {
+        match servers.iter().position(|server| shares_host(server.0, url)) {
             Some(at) => servers[at].1 += ms,
             None => servers.push((url, ms)),
         }
     }
-    servers.iter().map(|it| it.1).max().unwrap_or(0) / SWITCHING_MEMBERS_MIN as u64
+    servers.iter().map(|server| server.1).max().unwrap_or(0) / SWITCHING_MEMBERS_MIN as u64
 }
 
 /// Returns the time for which the job's switch occupies its databases.
@@ -97,7 +97,7 @@ fn work_ms(state: &State, view: &ClusterView, id: JobId) -> Option<u64> {
         proving_ms = proving_ms.max(measured.objects_ms(plan));
     }
     // Sequences and events are each handled on both sides.
-    let events = schema_changes::writing_objects(plan).filter(|it| it.kind == "event");
+    let events = schema_changes::writing_objects(plan).filter(|object| object.kind == "event");
     let handover_ms = 2 * measured.sequences_ms + events.count() as u64 * OBJECT_MS;
     Some(
         steps_ms
@@ -120,8 +120,14 @@ fn foreign_keys_ms(plan: &Plan) -> u64 {
         .iter()
         .any(|no| plan.table(*no).target.member.is_some())
     {
-        let members = plan.tables.iter().filter(|it| it.target.member.is_some());
-        total_ms += members.map(|it| it.source.bytes_estimate).sum::<u64>() / VERIFIED_BYTES_PER_MS;
+        let members = plan
+            .tables
+            .iter()
+            .filter(|table| table.target.member.is_some());
+        total_ms += members
+            .map(|table| table.source.bytes_estimate)
+            .sum::<u64>()
+            / VERIFIED_BYTES_PER_MS;
     }
     total_ms
 }

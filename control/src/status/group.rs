@@ -35,15 +35,24 @@ pub fn group_status(state: &State, name: &str, view: &ClusterView) -> Option<Job
         awaited_ddl: members.iter().find_map(|member| member.awaited_ddl.clone()),
         ..merge_statuses(name, &members)
     };
-    let inventory = |it: &JobStatus| {
+    let inventory = |member: &JobStatus| {
         state
-            .job(it.id)
+            .job(member.id)
             .map(|job| job.inventory())
             .unwrap_or_default()
     };
     let inventories = Vec::from_iter(members.iter().map(inventory));
-    let parts = Vec::from_iter(members.iter().map(|it| it.job.as_str()).zip(&inventories));
-    status.inventory.items = merge_messages(&parts, |it| it.omitted(), |it| &mut it.name);
+    let parts = Vec::from_iter(
+        members
+            .iter()
+            .map(|member| member.job.as_str())
+            .zip(&inventories),
+    );
+    status.inventory.items = merge_messages(
+        &parts,
+        |inventory| inventory.omitted(),
+        |item| &mut item.name,
+    );
     for member in &mut members {
         member.tables.clear();
         member.objects.clear();
@@ -66,13 +75,13 @@ pub fn member_statuses(state: &State, name: &str, view: &ClusterView) -> Vec<Job
 /// Combines the statuses of a group's members, the primary first. Of their tables, the result has only
 /// those that completion drops. Panics if there is no member.
 pub fn merge_statuses(name: &str, members: &[JobStatus]) -> JobStatus {
-    let parts = Vec::from_iter(members.iter().map(|it| (it.job.as_str(), it)));
+    let parts = Vec::from_iter(members.iter().map(|member| (member.job.as_str(), member)));
     let (primary, worst) = (&members[0], least_advanced(members));
     let sum = |field: fn(&JobStatus) -> u64| members.iter().map(field).sum::<u64>();
     let is_requested = |intent: &Intent| {
         members
             .iter()
-            .any(|it| it.intent == *intent && !it.phase.is_ended())
+            .any(|member| member.intent == *intent && !member.phase.is_ended())
     };
     let mut status = JobStatus {
         job: name.to_owned(),
@@ -82,37 +91,43 @@ pub fn merge_statuses(name: &str, members: &[JobStatus]) -> JobStatus {
             .into_iter()
             .find(is_requested)
             .unwrap_or(worst.intent),
-        source: describe_urls(&primary.source, members.iter().map(|it| &it.source)),
-        target: describe_urls(&primary.target, members.iter().map(|it| &it.target)),
-        ended_at_ms: max_if_known(members.iter().map(|it| it.ended_at_ms)),
+        source: describe_urls(&primary.source, members.iter().map(|member| &member.source)),
+        target: describe_urls(&primary.target, members.iter().map(|member| &member.target)),
+        ended_at_ms: max_if_known(members.iter().map(|member| member.ended_at_ms)),
         tables: merge_messages(
             &parts,
-            |it| it.tables.iter().filter(|it| it.goes),
-            |it| &mut it.target,
+            |member| member.tables.iter().filter(|table| table.goes),
+            |table| &mut table.target,
         ),
-        rows_copied: sum(|it| it.rows_copied),
-        bytes_copied: sum(|it| it.bytes_copied),
-        rows_in_flight: sum(|it| it.rows_in_flight),
-        rows_estimated: sum(|it| it.rows_estimated),
-        bytes_estimated: sum(|it| it.bytes_estimated),
-        verified: members.iter().all(|it| it.verified),
+        rows_copied: sum(|member| member.rows_copied),
+        bytes_copied: sum(|member| member.bytes_copied),
+        rows_in_flight: sum(|member| member.rows_in_flight),
+        rows_estimated: sum(|member| member.rows_estimated),
+        bytes_estimated: sum(|member| member.bytes_estimated),
+        verified: members.iter().all(|member| member.verified),
         source_proof: worst.source_proof,
-        follow: merge_replication(&select(&parts, |it| it.follow.as_deref()), members.len())
-            .map(Box::new),
+        follow: merge_replication(
+            &select(&parts, |member| member.follow.as_deref()),
+            members.len(),
+        )
+        .map(Box::new),
         authority: primary.authority.filter(|side| {
             members
                 .iter()
-                .all(|it| it.follow.is_none() || it.authority == Some(*side))
+                .all(|member| member.follow.is_none() || member.authority == Some(*side))
         }),
-        cutover: merge_cutover(&select(&parts, |it| it.cutover.as_deref())).map(Box::new),
+        cutover: merge_cutover(&select(&parts, |member| member.cutover.as_deref())).map(Box::new),
         throttle: worst.throttle.clone(),
-        limited_by: first_message(&parts, |it| &it.limited_by, |it| it),
-        waits_for: first_message(&parts, |it| &it.waits_for, |it| it),
-        stalled: first_message(&parts, |it| &it.stalled, |it| &mut it.reason),
-        objects: members.iter().flat_map(|it| it.objects.clone()).collect(),
-        notes: merge_messages(&parts, |it| &it.notes, |it| it),
-        hazards: merge_messages(&parts, |it| &it.hazards, |it| it),
-        failure: first_failure(&parts, |it| &it.failure),
+        limited_by: first_message(&parts, |member| &member.limited_by, |message| message),
+        waits_for: first_message(&parts, |member| &member.waits_for, |message| message),
+        stalled: first_message(&parts, |member| &member.stalled, |stall| &mut stall.reason),
+        objects: members
+            .iter()
+            .flat_map(|member| member.objects.clone())
+            .collect(),
+        notes: merge_messages(&parts, |member| &member.notes, |note| note),
+        hazards: merge_messages(&parts, |member| &member.hazards, |hazard| hazard),
+        failure: first_failure(&parts, |member| &member.failure),
         exit_code: worst.exit_code,
         ..primary.clone()
     };
@@ -132,8 +147,12 @@ pub fn merge_statuses(name: &str, members: &[JobStatus]) -> JobStatus {
 
 /// Explains how a group continues after only some of its members were cancelled.
 fn describe_cancelled_member(name: &str, members: &[JobStatus]) -> Option<String> {
-    let job = &members.iter().find(|it| it.phase == Phase::Cancelled)?.job;
-    let is_running = |it: &JobStatus| !it.phase.is_ended() && it.intent != Intent::Cancel;
+    let job = &members
+        .iter()
+        .find(|member| member.phase == Phase::Cancelled)?
+        .job;
+    let is_running =
+        |member: &JobStatus| !member.phase.is_ended() && member.intent != Intent::Cancel;
     members.iter().any(is_running).then(|| format!(
             "job {job} is cancelled, but other members are running; repeat the clone or apply command \
              to replace it, exclude its database to leave it behind, or run `sterna cancel -j {name}`"
@@ -141,10 +160,11 @@ fn describe_cancelled_member(name: &str, members: &[JobStatus]) -> Option<String
 }
 
 fn least_advanced(members: &[JobStatus]) -> &JobStatus {
-    let has_ended = members.iter().all(|it| it.phase.is_ended());
-    let worst = members.iter().min_by_key(|it| {
-        let has_stopped = it.phase == Phase::Failed || (it.phase == Phase::Cancelled && has_ended);
-        (!has_stopped, it.phase, it.exit_code == 0)
+    let has_ended = members.iter().all(|member| member.phase.is_ended());
+    let worst = members.iter().min_by_key(|member| {
+        let has_stopped =
+            member.phase == Phase::Failed || (member.phase == Phase::Cancelled && has_ended);
+        (!has_stopped, member.phase, member.exit_code == 0)
     });
     worst.unwrap_or(&members[0])
 }
@@ -166,7 +186,7 @@ fn select<'a, T, U>(
 ) -> Vec<(&'a str, &'a U)> {
     parts
         .iter()
-        .filter_map(|&(name, it)| Some((name, part(it)?)))
+        .filter_map(|&(name, member)| Some((name, part(member)?)))
         .collect()
 }
 
@@ -226,29 +246,31 @@ fn first_failure<'a, T>(
     parts: &Parts<'a, T>,
     failure: impl Fn(&'a T) -> &'a Option<Failure>,
 ) -> Option<Failure> {
-    first_message(parts, failure, |it| &mut it.what)
+    first_message(parts, failure, |failure| &mut failure.what)
 }
 
 /// Combines the replication of those among a group's `members` that have any. Positions are omitted,
 /// because each member has its own.
 pub fn merge_replication(parts: &[(&str, &FollowStatus)], members: usize) -> Option<FollowStatus> {
-    let all = || parts.iter().map(|(_, it)| *it);
+    let all = || parts.iter().map(|(_, status)| *status);
     let (first, is_whole) = (all().next()?, parts.len() == members);
     let mut merged = FollowStatus {
-        stage: all().map(|it| it.stage).min_by_key(|stage| *stage as u8)?,
+        stage: all()
+            .map(|status| status.stage)
+            .min_by_key(|stage| *stage as u8)?,
         secured_position: None,
         position: None,
-        lag_ms: max_if_known(all().map(|it| it.lag_ms)),
-        lag_bytes: max_if_known(all().map(|it| it.lag_bytes)),
-        headroom_bytes: all().filter_map(|it| it.headroom_bytes).min(),
-        headroom_ms: all().filter_map(|it| it.headroom_ms).min(),
-        caught_up: is_whole && all().all(|it| it.caught_up),
-        caught_up_since_ms: max_if_known(all().map(|it| it.caught_up_since_ms))
+        lag_ms: max_if_known(all().map(|status| status.lag_ms)),
+        lag_bytes: max_if_known(all().map(|status| status.lag_bytes)),
+        headroom_bytes: all().filter_map(|status| status.headroom_bytes).min(),
+        headroom_ms: all().filter_map(|status| status.headroom_ms).min(),
+        caught_up: is_whole && all().all(|status| status.caught_up),
+        caught_up_since_ms: max_if_known(all().map(|status| status.caught_up_since_ms))
             .filter(|_| is_whole),
-        in_sync: is_whole && all().all(|it| it.in_sync),
-        completing: all().any(|it| it.completing),
-        warning: first_message(parts, |it| &it.warning, |it| it),
-        resync: all().find_map(|it| it.running_resync().copied()),
+        in_sync: is_whole && all().all(|status| status.in_sync),
+        completing: all().any(|status| status.completing),
+        warning: first_message(parts, |status| &status.warning, |warning| warning),
+        resync: all().find_map(|status| status.running_resync().copied()),
         ..first.clone()
     };
     macro_rules! add {
@@ -266,47 +288,58 @@ pub fn merge_replication(parts: &[(&str, &FollowStatus)], members: usize) -> Opt
 }
 
 fn merge_cutover(parts: &Parts<'_, CutoverStatus>) -> Option<CutoverStatus> {
-    let all = || parts.iter().map(|(_, it)| *it);
+    let all = || parts.iter().map(|(_, cutover)| *cutover);
     let primary = all().next()?;
-    let slowest = all().min_by_key(|it| (it.step.is_over(), it.step))?;
-    let finished = primary.took.iter().filter(|it| it.step < slowest.step);
+    let slowest = all().min_by_key(|cutover| (cutover.step.is_over(), cutover.step))?;
+    let finished = primary
+        .took
+        .iter()
+        .filter(|timing| timing.step < slowest.step);
     // The names in a warning change until all members have reported, and clients would repeat it.
     let mut checks = merge_checks(parts);
-    checks.retain(|it| slowest.step != CutoverStep::Checking || it.grade != CheckOutcome::Warning);
+    checks.retain(|check| {
+        slowest.step != CutoverStep::Checking || check.grade != CheckOutcome::Warning
+    });
     Some(CutoverStatus {
         step: slowest.step,
         step_since_ms: slowest.step_since_ms,
         took: finished.copied().collect(),
         checks,
-        estimated_stop_ms: max_if_known(all().map(|it| it.estimated_stop_ms)),
-        stopped_ms: all().filter_map(|it| it.stopped_ms).max(),
-        failure: first_failure(parts, |it| &it.failure),
-        tried_again: first_failure(parts, |it| &it.tried_again),
-        by_hand: all().find_map(|it| it.by_hand.clone()),
-        reverse: merge_reverse(&select(parts, |it| it.reverse.as_ref()))
-            .filter(|_| all().all(|it| it.reverse.is_some())),
-        last: merge_cutover(&select(parts, |it| it.last.as_deref())).map(Box::new),
+        estimated_stop_ms: max_if_known(all().map(|cutover| cutover.estimated_stop_ms)),
+        stopped_ms: all().filter_map(|cutover| cutover.stopped_ms).max(),
+        failure: first_failure(parts, |cutover| &cutover.failure),
+        tried_again: first_failure(parts, |cutover| &cutover.tried_again),
+        by_hand: all().find_map(|cutover| cutover.by_hand.clone()),
+        reverse: merge_reverse(&select(parts, |cutover| cutover.reverse.as_ref()))
+            .filter(|_| all().all(|cutover| cutover.reverse.is_some())),
+        last: merge_cutover(&select(parts, |cutover| cutover.last.as_deref())).map(Box::new),
         ..primary.clone()
     })
 }
 
 /// Keeps every problem, and one result of each check that all members have passed.
 fn merge_checks(parts: &Parts<'_, CutoverStatus>) -> Vec<Check> {
-    let mut checks: Vec<Check> = merge_messages(parts, |it| &it.checks, |it| &mut it.found);
+    let mut checks: Vec<Check> =
+        merge_messages(parts, |cutover| &cutover.checks, |check| &mut check.found);
     let key = |check: &Check| (check.name.clone(), check.end.word());
-    let problems = checks.iter().filter(|it| it.grade != CheckOutcome::Passed);
+    let problems = checks
+        .iter()
+        .filter(|check| check.grade != CheckOutcome::Passed);
     let mut listed = BTreeSet::from_iter(problems.map(key));
-    checks.retain(|it| it.grade != CheckOutcome::Passed || listed.insert(key(it)));
+    checks.retain(|check| check.grade != CheckOutcome::Passed || listed.insert(key(check)));
     checks
 }
 
 fn merge_reverse(parts: &Parts<'_, ReverseStatus>) -> Option<ReverseStatus> {
-    let &(_, worst) = parts
-        .iter()
-        .min_by_key(|(_, it)| (it.closed_since_ms.is_none(), it.lag_ms.map(Reverse)))?;
+    let &(_, worst) = parts.iter().min_by_key(|(_, reverse)| {
+        (
+            reverse.closed_since_ms.is_none(),
+            reverse.lag_ms.map(Reverse),
+        )
+    })?;
     Some(ReverseStatus {
-        failure: first_failure(parts, |it| &it.failure),
-        warnings: merge_messages(parts, |it| &it.warnings, |it| it),
+        failure: first_failure(parts, |reverse| &reverse.failure),
+        warnings: merge_messages(parts, |reverse| &reverse.warnings, |warning| warning),
         ..worst.clone()
     })
 }

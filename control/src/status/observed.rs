@@ -43,7 +43,8 @@ impl JobStatus {
     pub fn describe_failback(&self) -> Option<String> {
         let cutover = { self.cutover.as_ref() }.filter(|_| self.phase == Phase::CutOver)?;
         let side = cutover.authority.other();
-        let running = { cutover.reverse.as_ref() }.filter(|it| it.closed_since_ms.is_none());
+        let running =
+            { cutover.reverse.as_ref() }.filter(|reverse| reverse.closed_since_ms.is_none());
         let Some(reverse) = running else {
             return Some(format!(
                 "unavailable: changes are not replicated to the {side}"
@@ -62,7 +63,10 @@ impl JobStatus {
 
     /// Describes what the running cutover step waits for, other than a retry or a manual step.
     pub fn cutover_wait(&self) -> Option<String> {
-        let cutover = self.cutover.as_ref().filter(|it| !it.step.is_over())?;
+        let cutover = self
+            .cutover
+            .as_ref()
+            .filter(|cutover| !cutover.step.is_over())?;
         if cutover.by_hand.is_some() || cutover.tried_again.is_some() {
             return None;
         }
@@ -140,13 +144,19 @@ impl CutoverStatus {
             _ => return None,
         };
         let name = format!("hook-{}", kind.name());
-        self.checks.iter().all(|it| it.name != name).then_some(kind)
+        self.checks
+            .iter()
+            .all(|check| check.name != name)
+            .then_some(kind)
     }
 
     /// Returns the label and the duration in milliseconds of each step that has ended. The step that
     /// a rollback has interrupted does not claim its result.
     pub fn finished_steps(&self) -> Vec<(String, u64)> {
-        let last = self.took.iter().rposition(|it| it.step.is_before_commit());
+        let last = self
+            .took
+            .iter()
+            .rposition(|timing| timing.step.is_before_commit());
         let interrupted = last.filter(|_| self.failure.is_some());
         let steps = self.took.iter().enumerate().map(|(at, took)| {
             let label = if Some(at) == interrupted {

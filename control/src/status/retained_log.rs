@@ -14,13 +14,13 @@ const TURN_MS: u64 = 30_000;
 fn is_measured(job: &Job) -> bool {
     job.phase() == Phase::Failed
         && job.secured.is_some()
-        && { job.spec.source.engine() }.is_some_and(|it| it.facts().kept.is_some() && !it.facts().is_file)
+        && { job.spec.source.engine() }.is_some_and(|engine| engine.facts().kept.is_some() && !engine.facts().is_file)
         // Repeated logins with a wrong password could lock the account.
-        && job.failure().iter().all(|it| it.code != Code::AccessDenied)
+        && job.failure().iter().all(|failure| failure.code != Code::AccessDenied)
 }
 
 fn live_workers(view: &ClusterView) -> impl Iterator<Item = WorkerId> {
-    let live = { view.workers.iter() }.filter(|(_, it)| it.health == WorkerHealth::Live);
+    let live = { view.workers.iter() }.filter(|(_, worker)| worker.health == WorkerHealth::Live);
     live.map(|(worker, _)| *worker)
 }
 

@@ -139,7 +139,8 @@ fn has_abandoned_switch(job: &Job) -> bool {
         hook: HookKind::Switch,
         authority: job.active_side(),
     };
-    let is_switch = |task: &&Task| matches!(&task.kind, TaskKind::Cutover(it) if it.act == switch);
+    let is_switch =
+        |task: &&Task| matches!(&task.kind, TaskKind::Cutover(step) if step.act == switch);
     job.phase() == Phase::CutOver && { job.units.task_list().iter().rfind(is_switch) }
-        .is_some_and(|it| it.stage == TaskStage::Dropped)
+        .is_some_and(|task| task.stage == TaskStage::Dropped)
 }

@@ -53,7 +53,7 @@ impl TableStateStatus {
     /// Formats the inserts, updates and deletes.
     pub fn format_changes(&self) -> Option<[String; 3]> {
         self.changes
-            .map(|it| [it.inserts, it.updates, it.deletes].map(format_count))
+            .map(|changes| [changes.inserts, changes.updates, changes.deletes].map(format_count))
     }
 }
 
@@ -66,12 +66,12 @@ fn failed_tables(job: &Job) -> Option<impl Fn(&str) -> bool> {
         .table
         .and_then(|no| plan.tables.get(no.0 as usize));
     let table = of_unit
-        .map(|it| it.source.full_name())
+        .map(|table| table.source.full_name())
         .or_else(|| failure.table.clone());
     // A schema change can stop several tables, which only its remedy lists.
     let remedies = failure.remedies();
     Some(move |name: &str| {
-        table.as_deref() == Some(name) || remedies.iter().any(|it| it.is_for_table(name))
+        table.as_deref() == Some(name) || remedies.iter().any(|remedy| remedy.is_for_table(name))
     })
 }
 

@@ -47,7 +47,11 @@ pub fn reverse_job_name(job: &JobStatus) -> Result<Option<&str>, Failure> {
     if job.phase != Phase::CutOver {
         return Ok(None);
     }
-    let Some(stream) = job.cutover.as_ref().and_then(|it| it.reverse.as_ref()) else {
+    let Some(stream) = job
+        .cutover
+        .as_ref()
+        .and_then(|cutover| cutover.reverse.as_ref())
+    else {
         let what = format!(
             "job {} was cut over without reverse replication, so its source is no longer \
              updated and is expected to differ",

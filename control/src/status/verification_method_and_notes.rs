@@ -56,7 +56,10 @@ pub(super) fn verification_basis(
 
 /// Returns the row count that the final verification or a cutover has last confirmed.
 pub(super) fn verified_rows(job: &Job, table: TableNo) -> Option<u64> {
-    let totals = job.totals.get(table.0 as usize).filter(|it| it.verified)?;
+    let totals = job
+        .totals
+        .get(table.0 as usize)
+        .filter(|totals| totals.verified)?;
     let is_compared = job.is_followed() && !job.holds_copied_rows(table);
     Some(if is_compared {
         totals.rows_compared
@@ -71,8 +74,8 @@ pub(super) fn uncompared_columns(job: &Job, table: &TablePlan) -> Vec<String> {
     let skipped = stored.filter(|(_, stored)| matches!(stored, StoredAs::Otherwise));
     let columns = skipped.filter_map(|(index, _)| table.written().nth(index));
     let recomputed = table.rows().columns.iter();
-    let recomputed =
-        recomputed.filter(|it| table.has_stored_result(it) && table.may_recompute(it, &job.spec));
+    let recomputed = recomputed
+        .filter(|column| table.has_stored_result(column) && table.may_recompute(column, &job.spec));
     columns
         .chain(recomputed)
         .map(|column| column.name.clone())
@@ -90,8 +93,8 @@ fn inexact_generated_columns(job: &Job, table: &TablePlan) -> Vec<String> {
     table
         .columns
         .iter()
-        .filter(|it| it.generated && omits_values && job.spec.has_recovery_target())
-        .map(|it| it.column.clone())
+        .filter(|column| column.generated && omits_values && job.spec.has_recovery_target())
+        .map(|column| column.column.clone())
         .collect()
 }
 

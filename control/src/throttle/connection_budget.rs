@@ -141,7 +141,7 @@ impl ConnectionBudgets {
             let url = &endpoint_of(job, key.1).url;
             let reported = observations
                 .get(&worker)
-                .and_then(|it| it.server_capacities.get(url));
+                .and_then(|report| report.server_capacities.get(url));
             // The worker drops a result for which the leader has stopped asking.
             let Some(capacity) = reported else { continue };
             if capacity.spare.is_empty() {
@@ -268,7 +268,7 @@ impl ConnectionBudgets {
         let shared = self
             .budgets
             .iter()
-            .filter(|(_, it)| it.sharing != ServerSharing::default());
+            .filter(|(_, budget)| budget.sharing != ServerSharing::default());
         let by_url = shared.filter_map(|((job, side), budget)| {
             Some((
                 endpoint_of(state.job(*job)?, *side).url.clone(),
@@ -324,13 +324,14 @@ impl ConnectionBudgets {
 /// Divides the free connections under one limit. While a budget that is below an equal share is
 /// used up, the larger ones shrink to that share.
 fn divide(budgets: &mut [&mut Budget], now: Millis, free: i64, sharers: i64) {
-    let running: i64 = budgets.iter().map(|it| i64::from(it.running)).sum();
+    let running: i64 = budgets.iter().map(|budget| i64::from(budget.running)).sum();
     let equal_share = u32::try_from((running + free) / sharers).unwrap_or(0);
     for budget in budgets.iter_mut() {
         budget.record_measurement(now, Some(free), sharers);
     }
-    let is_starved = |it: &Budget| {
-        it.measured <= Some(it.running) && (1..equal_share.saturating_sub(2)).contains(&it.running)
+    let is_starved = |budget: &Budget| {
+        budget.measured <= Some(budget.running)
+            && (1..equal_share.saturating_sub(2)).contains(&budget.running)
     };
     if budgets.iter().any(|budget| is_starved(budget)) {
         for budget in budgets {
@@ -375,7 +376,10 @@ mod tests {
         let mut budgets = vec![Budget::default(); 2];
         usage(&mut budgets[..1], 60);
         usage(&mut budgets, 60);
-        assert!(budgets.iter().all(|it| it.running >= 27), "{budgets:?}");
+        assert!(
+            budgets.iter().all(|budget| budget.running >= 27),
+            "{budgets:?}"
+        );
     }
 
     #[test]

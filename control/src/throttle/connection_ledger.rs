@@ -106,7 +106,7 @@ impl ConnectionShortage {
         };
         let by = self
             .missing
-            .map_or(String::new(), |it| format!(" by at least {it}"));
+            .map_or(String::new(), |missing| format!(" by at least {missing}"));
         format!("raise {limit} on the {side}{by}, or complete or cancel another job on that server")
     }
 }
@@ -232,7 +232,9 @@ impl Bookings {
         // Further turns of the other priorities were granted only beside the shared turn.
         let taken = self.holders.len() + urgent.map_or(0, |holders| holders.len() - 1);
         match priority {
-            TurnPriority::Urgent => taken < 2 || urgent.is_some_and(|it| it.contains(&migration)),
+            TurnPriority::Urgent => {
+                taken < 2 || urgent.is_some_and(|holders| holders.contains(&migration))
+            }
             _ => taken < 2 && !self.holders.contains_key(&priority),
         }
     }
@@ -298,8 +300,8 @@ impl<'a> ConnectionLedger<'a> {
         for (id, job) in state.active_jobs().filter(|(_, job)| wants_to_work(job)) {
             let demands = self.demands(id, job, Claim::ADMISSION);
             let has_slots = has_worker_slot
-                && demands.iter().all(|(limit, (_, it))| {
-                    !limit.1.is_replication() || self.fits(job, limit, *it)
+                && demands.iter().all(|(limit, (_, demand))| {
+                    !limit.1.is_replication() || self.fits(job, limit, *demand)
                 });
             if !self.turns.contains(&id) && (has_slots || !job.awaits_admission()) {
                 for (limit, (_, demand)) in demands {
@@ -317,7 +319,9 @@ impl<'a> ConnectionLedger<'a> {
         members: &[JobId],
     ) -> Result<(), ConnectionShortage> {
         let state = self.state;
-        let others = members.iter().filter(|it| **it != id && self.is_enforced);
+        let others = members
+            .iter()
+            .filter(|member| **member != id && self.is_enforced);
         let others = Vec::from_iter(others.filter_map(|id| Some((*id, state.job(*id)?))));
         if let Some(job) = state.job(id).filter(|_| !others.is_empty()) {
             self.require_group_room((id, job), &others)?;
@@ -350,7 +354,7 @@ impl<'a> ConnectionLedger<'a> {
             let booked = self.bookings.entry(limit).or_default().demand;
             let capacity = self.servers.capacities.get(limit);
             let missing = capacity
-                .map(|it| booked.plus(demand).connections() - it.confirmed)
+                .map(|capacity| booked.plus(demand).connections() - capacity.confirmed)
                 .filter(|missing| *missing > 0 && !limit.1.is_replication());
             if missing.is_some() || !self.fits(job, limit, demand) {
                 self.bookings.entry(limit).or_default().has_queue |= booked.amount > 0;
@@ -378,9 +382,9 @@ impl<'a> ConnectionLedger<'a> {
         let uses = self.uses(member);
         let limits = uses
             .iter()
-            .flat_map(|(side, used)| used.limits.iter().map(move |it| (*side, it)));
+            .flat_map(|(side, used)| used.limits.iter().map(move |limit| (*side, limit)));
         for (side, limit) in
-            limits.filter(|(_, it)| !it.1.is_replication() && !working.contains(&member))
+            limits.filter(|(_, limit)| !limit.1.is_replication() && !working.contains(&member))
         {
             let Some(bookings) = self.bookings.get(limit) else {
                 continue;
@@ -396,7 +400,7 @@ impl<'a> ConnectionLedger<'a> {
                 .servers
                 .capacities
                 .get(limit)
-                .map_or(0, |it| it.total - booked);
+                .map_or(0, |capacity| capacity.total - booked);
             let sides = demand.shared / SHARED_TURN_CONNECTIONS;
             if sharers >= least && (sharers as i64 + 1) * sides * connections > free {
                 return Err(self.shortage(id, side, limit));
@@ -415,7 +419,7 @@ impl<'a> ConnectionLedger<'a> {
                 || state
                     .members_with(member)
                     .iter()
-                    .any(|it| self.turns.contains(it)))
+                    .any(|other| self.turns.contains(other)))
         {
             return self.take_switching_turn(id, run, member);
         }
@@ -444,7 +448,7 @@ impl<'a> ConnectionLedger<'a> {
             let needed = bookings.demand.plus(demand).connections_with_sharing();
             let capacity = self.servers.capacities.get(limit);
             let fits = limit.1.is_replication()
-                || capacity.is_some_and(|it| needed <= it.confirmed)
+                || capacity.is_some_and(|capacity| needed <= capacity.confirmed)
                 || bookings.has_reserved_turn(priority, job.parent().unwrap_or(id));
             if !fits {
                 bookings.must_yield |=
@@ -466,7 +470,12 @@ impl<'a> ConnectionLedger<'a> {
         let can_yield =
             !runs_work(job) || server_sides(job).any(|side| running_bulk_units(job, side) > 0);
         for (limit, (side, _)) in self.demands(id, job, Claim::TURN) {
-            if can_yield && self.bookings.get(limit).is_some_and(|it| it.must_yield) {
+            if can_yield
+                && self
+                    .bookings
+                    .get(limit)
+                    .is_some_and(|bookings| bookings.must_yield)
+            {
                 return Err(self.shortage(id, side, limit));
             }
         }
@@ -498,8 +507,8 @@ impl<'a> ConnectionLedger<'a> {
             let capacity = self.servers.capacities.get(limit);
             capacity
                 .zip(self.bookings.get(limit))
-                .is_some_and(|(capacity, it)| {
-                    it.demand.streams > 0 && it.demand.amount + wanted >= capacity.total
+                .is_some_and(|(capacity, bookings)| {
+                    bookings.demand.streams > 0 && bookings.demand.amount + wanted >= capacity.total
                 })
         };
         let mut limits = source.limits.iter();
@@ -558,7 +567,7 @@ impl<'a> ConnectionLedger<'a> {
         };
         let is_expired = |limit: &LimitKey| !self.servers.capacities.contains_key(limit);
         let server = self.bookings.get(&used.limits[0]);
-        let is_booked = server.is_some_and(|it| it.demand.amount > 0);
+        let is_booked = server.is_some_and(|bookings| bookings.demand.amount > 0);
         match used.measurement {
             Measurement::Unreachable if claim.stream && is_booked => unmeasured,
             Measurement::Refused => Err(ConnectionShortage::new(side, LimitScope::Server)),

@@ -172,7 +172,7 @@ impl ClusterThrottle {
         let jobs = self
             .controllers
             .iter()
-            .map(|(id, it)| (*id, it.wants_rate(now)));
+            .map(|(id, controller)| (*id, controller.wants_rate(now)));
         let shares = group_rates::group_shares(state, jobs);
         for (id, control) in &mut self.controllers {
             control.group_share = shares.get(id).copied();

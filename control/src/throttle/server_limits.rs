@@ -87,7 +87,7 @@ impl ServerUse {
         self.has_measured_monitors = self.bulk_since.is_some_and(|at| now.since(at) >= SETTLE_MS);
         let streams = job
             .current_outage(now)
-            .is_none_or(|it| now >= it.retry_at.plus(SETTLE_MS))
+            .is_none_or(|outage| now >= outage.retry_at.plus(SETTLE_MS))
             && job
                 .units
                 .leased_tasks()
@@ -154,7 +154,7 @@ impl ServerLimits {
         for (id, job) in counted_jobs(state) {
             for side in server_sides(job) {
                 let url = &endpoint_of(job, side).url;
-                let known = previous.remove(&(id, side)).filter(|it| it.url == *url);
+                let known = previous.remove(&(id, side)).filter(|used| used.url == *url);
                 let mut used = known.unwrap_or_default();
                 if used.limits.is_empty() {
                     used.url.clone_from(url);
@@ -165,7 +165,7 @@ impl ServerLimits {
             }
         }
         if !previous.is_empty() {
-            let used = Vec::from_iter(self.uses.values().map(|it| server_address(&it.url)));
+            let used = Vec::from_iter(self.uses.values().map(|used| server_address(&used.url)));
             self.server_ids.retain(|address, _| used.contains(address));
         }
         self.capacities
@@ -203,8 +203,11 @@ impl ServerLimits {
         let mut refreshed = Vec::new();
         for (scope, spare) in &found.spare {
             let limit = (server.clone(), scope.clone());
-            let uses = self.uses.values().filter(|it| it.limits.contains(&limit));
-            let total = spare + uses.map(|it| it.held(scope, now)).sum::<i64>();
+            let uses = self
+                .uses
+                .values()
+                .filter(|used| used.limits.contains(&limit));
+            let total = spare + uses.map(|used| used.held(scope, now)).sum::<i64>();
             let previous = self.capacities.get(&limit);
             let capacity = Capacity {
                 total,
@@ -221,7 +224,11 @@ impl ServerLimits {
     /// Handles a new server at an address of `old`. Its other addresses are measured again, because
     /// they follow it after a restart, but not after a failover.
     fn reassign_limits(&mut self, old: &str) {
-        for used in self.uses.values_mut().filter(|it| it.limits[0].0 == old) {
+        for used in self
+            .uses
+            .values_mut()
+            .filter(|used| used.limits[0].0 == old)
+        {
             used.assign_limits(&self.server_ids);
             if used.limits[0].0 == old {
                 used.measurement = Measurement::Pending;
@@ -254,7 +261,10 @@ pub(crate) fn endpoint_of(job: &Job, side: MonitoredSide) -> &Endpoint {
 pub(crate) fn server_sides(job: &Job) -> impl Iterator<Item = MonitoredSide> {
     MonitoredSide::ALL.into_iter().filter(move |side| {
         let endpoint = endpoint_of(job, *side);
-        !endpoint.is_archive() && endpoint.engine().is_some_and(|it| !it.facts().is_file)
+        !endpoint.is_archive()
+            && endpoint
+                .engine()
+                .is_some_and(|engine| !engine.facts().is_file)
     })
 }
 

@@ -63,9 +63,12 @@ impl CutoverWorld {
             }
         }
         self.faults_disabled = true;
-        self.on_each_member(|it| (it.source.unreachable, it.target.unreachable) = (false, false));
+        self.on_each_member(|member| {
+            (member.source.unreachable, member.target.unreachable) = (false, false)
+        });
         self.run_until("end of a cutover", |world| !world.is_cutting_over());
-        let open = self.on_each_member(|it| it.database(it.active_side()).accepts_writes());
+        let open =
+            self.on_each_member(|member| member.database(member.active_side()).accepts_writes());
         if self.violations.is_empty() && open.contains(&false) {
             self.violations
                 .push("liveness: writes are blocked, but no cutover is in progress".to_owned());

@@ -67,7 +67,7 @@ fn running_units(job: &Job) -> usize {
     let tasks = job
         .units
         .leased_tasks()
-        .filter(|(_, it)| !it.kind.is_background());
+        .filter(|(_, task)| !task.kind.is_background());
     job.units.in_flight() as usize + tasks.count()
 }
 
@@ -238,7 +238,7 @@ impl World {
         for (id, job) in self.model.state.jobs() {
             let mut tasks = job.units.leased_tasks();
             if job.units.in_flight() > 0
-                || tasks.any(|(_, it)| !it.kind.is_endless() && !it.kind.is_background())
+                || tasks.any(|(_, task)| !task.kind.is_endless() && !task.kind.is_background())
             {
                 let migration = job.spec.reverse.as_ref().map_or(id, |reverse| reverse.of);
                 working.insert(migration, job.units.in_flight().max(1) as usize);
@@ -260,17 +260,19 @@ impl World {
         };
         for (worker, _) in state.workers() {
             let directives = view.throttles.orders(state, worker).connections;
-            let asked = directives.iter().filter(|it| it.measure_interval_ms > 0);
+            let asked = directives
+                .iter()
+                .filter(|directive| directive.measure_interval_ms > 0);
             if let Some(mut observations) = view.observations().get(&worker).cloned() {
                 let measured = asked
                     .clone()
-                    .map(|it| (it.endpoint.url.clone(), capacity.clone()));
+                    .map(|directive| (directive.endpoint.url.clone(), capacity.clone()));
                 observations.server_capacities = measured.collect();
                 view.record_observations(worker, observations);
             }
-            let reports = asked.map(|it| ConnectionReport {
-                job: it.job,
-                side: it.side,
+            let reports = asked.map(|directive| ConnectionReport {
+                job: directive.job,
+                side: directive.side,
                 measurements: now.0,
                 spare: Some(spare),
                 refusals: 0,
@@ -289,8 +291,8 @@ impl World {
         // Setting a switch takes one connection, so the members of a group all do that at once.
         let sets_switch = |job: &Job| {
             job.is_group_member()
-                && job.attempt().is_some_and(|it| {
-                    matches!(it.step, CutoverStep::Closing | CutoverStep::Opening)
+                && job.attempt().is_some_and(|attempt| {
+                    matches!(attempt.step, CutoverStep::Closing | CutoverStep::Opening)
                 })
         };
         let working = self.working_migrations().into_iter();
@@ -372,7 +374,9 @@ impl World {
         }
         require(!self.has_waiting_stream(), "streams_never_wait")?;
         let (state, view) = (&self.model.state, &self.model.view);
-        let is_in_budget = self.budget.is_none_or(|it| self.peak_connections() <= it);
+        let is_in_budget = self
+            .budget
+            .is_none_or(|budget| self.peak_connections() <= budget);
         require(is_in_budget, "connections_fit")?;
         for id in queue_statuses(state, view).into_keys() {
             let takes_turns = self.job(id).group().is_some();
@@ -428,7 +432,8 @@ impl World {
                     let mut partitions = other.units.partitions().iter();
                     (other.spec.follow, other.phase()) == (FollowMode::Off, Phase::Copying)
                         && running_units(other) < units
-                        && partitions.any(|it| matches!(it.stage, PartitionStage::Waiting))
+                        && partitions
+                            .any(|partition| matches!(partition.stage, PartitionStage::Waiting))
                 };
                 require(
                     !self.model.state.jobs().any(is_starved),
@@ -584,7 +589,7 @@ fn paused_jobs_keep_their_slots_and_the_autoscaler_serves_the_queue() -> Result<
     world.run(5)?;
     let (state, view) = (&world.model.state, &world.model.view);
     assert_eq!(
-        queue_status(state, jobs[4], view).map(|it| it.position),
+        queue_status(state, jobs[4], view).map(|queued| queued.position),
         Some(1)
     );
     assert_eq!(workers_desired(state, view), 3);
@@ -664,7 +669,8 @@ fn a_group_is_admitted_whole_and_switches_on_a_default_server() -> Result<(), &'
     world.run(20)?;
     let queued = queue_status(&world.model.state, JobId(20), &world.model.view);
     assert!(
-        queued.is_some_and(|it| it.remedy.contains("by at least 6")) && world.admitted.is_empty()
+        queued.is_some_and(|queued| queued.remedy.contains("by at least 6"))
+            && world.admitted.is_empty()
     );
     world.budget = Some(90);
     for phase in [Phase::Following, Phase::CutOver] {

@@ -264,7 +264,8 @@ impl SnapshotWorld {
             let table = self.job().units.table_of(PartitionNo(*range));
             for no in (0..self.job().units.partitions().len() as u32).map(PartitionNo) {
                 let own = self.job().partition_spec(no).expect("planned");
-                if Some(own.table) == table && own.ranges.iter().all(|it| rows.ranges.contains(it))
+                if Some(own.table) == table
+                    && own.ranges.iter().all(|range| rows.ranges.contains(range))
                 {
                     let (epoch, _) = *self.target.get(&no).expect("a copied partition");
                     self.target.insert(no, (epoch, self.read(worker, no)));

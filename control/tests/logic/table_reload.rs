@@ -691,7 +691,10 @@ fn a_stale_table_is_synced_a_bounded_number_of_times_instead_of_reloaded() {
     });
     assert_eq!(cluster.phase(JOB), Phase::Failed);
     let unsynced = cluster.model.state.unsynced_tables(JOB);
-    let states: Vec<_> = unsynced.iter().map(|it| (it.no, it.state)).collect();
+    let states: Vec<_> = unsynced
+        .iter()
+        .map(|table| (table.no, table.state))
+        .collect();
     assert_eq!(states, [(Some(table), TablePhase::Stale(cause))]);
 
     let resume = Command::SetIntent {

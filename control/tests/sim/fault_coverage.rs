@@ -41,7 +41,8 @@ impl FaultCoverage {
     pub fn record_recoveries(&mut self, state: &State) {
         for (_, job) in state.jobs() {
             self.failed_over += u64::from(job.spec.source_failovers > 0);
-            self.resynced += u64::from(job.resync_status().is_some_and(|it| it.is_finished));
+            self.resynced +=
+                u64::from(job.resync_status().is_some_and(|resync| resync.is_finished));
         }
     }
 

@@ -133,8 +133,8 @@ impl Simulation {
     pub fn resync_failed_job(&mut self) -> bool {
         let job = self.cluster.state.jobs().next();
         let failure = job.and_then(|(_, job)| job.failure());
-        let is_lost =
-            failure.is_some_and(|it| matches!(it.code, Code::LogLost | Code::SourceOther));
+        let is_lost = failure
+            .is_some_and(|failure| matches!(failure.code, Code::LogLost | Code::SourceOther));
         let resyncs = is_lost && !self.cancelled && self.rng.chance(800);
         if resyncs {
             self.request_resync();
@@ -147,7 +147,11 @@ impl Simulation {
         let Some(job) = job.filter(|_| self.cluster.leader.is_some()) else {
             return;
         };
-        let is_pending = |state: &State| state.sync_outcome(job).is_some_and(|it| !it.is_finished);
+        let is_pending = |state: &State| {
+            state
+                .sync_outcome(job)
+                .is_some_and(|outcome| !outcome.is_finished)
+        };
         if is_pending(&self.cluster.state) {
             return;
         }

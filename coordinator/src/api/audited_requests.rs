@@ -21,10 +21,10 @@ pub(crate) trait AuditedRequest {
 
 /// Implements [`AuditedRequest`] with an expression for the job and one for the arguments.
 macro_rules! summaries {
-    ($( $request:ident($it:pat) => $job:expr, $arguments:expr; )*) => { $(
+    ($( $request:ident($binding:pat) => $job:expr, $arguments:expr; )*) => { $(
         impl AuditedRequest for v1::$request {
             fn summary(&self, _: &State) -> (Option<String>, String) {
-                let $it = self;
+                let $binding = self;
                 let job: Option<&String> = $job;
                 (job.map(|job| truncated(job)), truncated(&$arguments))
             }
@@ -33,20 +33,20 @@ macro_rules! summaries {
 }
 
 summaries! {
-    SetIntentRequest(it) => Some(&it.job), it.intent;
-    ReloadTablesRequest(it) => Some(&it.job), it.tables.join(",");
-    SubmitGroupRequest(it) => Some(&it.group), format!("{} members", it.members.len());
-    JobRequest(it) => Some(&it.job), String::from_utf8_lossy(&it.options);
-    CutOverRequest(it) => Some(&it.job), format!("{} {}{}", it.action, it.to, if it.without_reverse { " without_reverse" } else { "" }).trim_end();
-    DeleteJobRequest(it) => Some(&it.job), if it.force { "force" } else { "" };
-    DrainWorkerRequest(it) => None, format!("{} drain={}", it.worker, it.drain);
-    AddPeerRequest(it) => None, format!("{} {}{}", it.name, it.address, if it.learner { " learner" } else { "" });
-    PeerRequest(it) => None, it.name;
-    CreateTokenRequest(it) => None, format!("{} role={}", it.name, it.role);
-    RevokeTokenRequest(it) => None, it.name;
-    UserRequest(it) => None, it.name;
-    RevokeCertificateRequest(it) => None, it.serial;
-    ClusterSnapshot(it) => None, format!("{} bytes", it.data.len());
+    SetIntentRequest(request) => Some(&request.job), request.intent;
+    ReloadTablesRequest(request) => Some(&request.job), request.tables.join(",");
+    SubmitGroupRequest(request) => Some(&request.group), format!("{} members", request.members.len());
+    JobRequest(request) => Some(&request.job), String::from_utf8_lossy(&request.options);
+    CutOverRequest(request) => Some(&request.job), format!("{} {}{}", request.action, request.to, if request.without_reverse { " without_reverse" } else { "" }).trim_end();
+    DeleteJobRequest(request) => Some(&request.job), if request.force { "force" } else { "" };
+    DrainWorkerRequest(request) => None, format!("{} drain={}", request.worker, request.drain);
+    AddPeerRequest(request) => None, format!("{} {}{}", request.name, request.address, if request.learner { " learner" } else { "" });
+    PeerRequest(request) => None, request.name;
+    CreateTokenRequest(request) => None, format!("{} role={}", request.name, request.role);
+    RevokeTokenRequest(request) => None, request.name;
+    UserRequest(request) => None, request.name;
+    RevokeCertificateRequest(request) => None, request.serial;
+    ClusterSnapshot(request) => None, format!("{} bytes", request.data.len());
     Empty(_) => None, "";
 }
 

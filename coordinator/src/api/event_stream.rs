@@ -96,7 +96,7 @@ impl EventReader {
                 History::Audit(job) => {
                     let members = state.group_members(job.as_deref().unwrap_or_default());
                     let is_member =
-                        |name: &String| members.iter().any(|(_, it)| it.spec.name == *name);
+                        |name: &String| members.iter().any(|(_, member)| member.spec.name == *name);
                     for record in state.audit_records_after(after).take(BATCH_SIZE) {
                         read = record.seq;
                         if job.is_none()

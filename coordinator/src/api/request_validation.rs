@@ -65,7 +65,11 @@ fn admit_inputs(spec: &JobSpec) -> Result<(), Status> {
     let mut uids = spec.opposite_job.iter().chain(&spec.streaming_job);
     let what = if uids.any(|uid| JobUid::parse(&uid.0).is_none()) {
         "a job uid must consist of 32 hexadecimal digits"
-    } else if spec.group.iter().any(|it| it.index >= it.members.len()) {
+    } else if spec
+        .group
+        .iter()
+        .any(|group| group.index >= group.members.len())
+    {
         "the job's group has no member at its index"
     } else {
         return Ok(());

@@ -240,7 +240,7 @@ impl Dashboard {
         active: Option<Side>,
     ) -> Result<(), Status> {
         let job: Box<JobSummary> = self.read(caller, Query::Job(job.to_owned())).await?;
-        let what = if job.status.follow.iter().any(|it| it.completing) {
+        let what = if job.status.follow.iter().any(|follow| follow.completing) {
             "the job's completion was already requested"
         } else if active.is_some() && active != job.status.authority {
             "the active side has changed"
@@ -282,13 +282,13 @@ impl Dashboard {
         let all: JobsStatus = decode(self.admin.list_jobs(request_as(caller, v1::Empty {})).await)?;
         let last = last_number(
             job,
-            &Vec::from_iter(all.jobs.iter().map(|it| it.job.as_str())),
+            &Vec::from_iter(all.jobs.iter().map(|job| job.job.as_str())),
         );
         spec.name = verify_job_name(job, last);
         let is_running = all
             .jobs
             .iter()
-            .any(|it| it.job == spec.name && !it.phase.is_ended());
+            .any(|job| job.job == spec.name && !job.phase.is_ended());
         if is_running && self.read_spec(caller, &spec.name).await? == spec {
             return Ok(());
         }

@@ -101,13 +101,13 @@ impl FromRequestParts<Arc<Dashboard>> for Client {
 
     async fn from_request_parts(
         parts: &mut Parts,
-        it: &Arc<Dashboard>,
+        dashboard: &Arc<Dashboard>,
     ) -> Result<Self, StatusCode> {
         let caller = parts.extensions.get().cloned();
         Ok(Client {
             caller: caller.ok_or(StatusCode::UNAUTHORIZED)?,
             prefers_html: prefers_html(&parts.headers),
-            address: it.address.clone(),
+            address: dashboard.address.clone(),
         })
     }
 }

@@ -73,7 +73,7 @@ impl Assessment {
 /// Assesses a job. `has_eta` tells whether its current stage is measurably nearing its end.
 pub(super) fn assess(job: &JobSummary, has_eta: bool, commands: Commands) -> Assessment {
     let cutover = job.status.cutover.as_deref();
-    let cutover = cutover.filter(|it| !it.step.is_over() && !it.dry_run);
+    let cutover = cutover.filter(|cutover| !cutover.step.is_over() && !cutover.dry_run);
     let group = Commands {
         job: job.group().unwrap_or(commands.job),
         ..commands
@@ -98,7 +98,7 @@ pub(crate) fn can_resume(status: &JobStatus) -> bool {
     status
         .failure
         .iter()
-        .all(|it| it.code != Code::StateOutdated)
+        .all(|failure| failure.code != Code::StateOutdated)
 }
 
 fn first_remedy(failure: &Failure) -> &str {
@@ -307,12 +307,19 @@ fn running(job: &JobSummary, commands: Commands) -> Assessment {
     let status = &job.status;
     let healthy = |summary: &str, next: &str| Assessment::new(Health::Healthy, summary, next);
     let replication = job.replication.as_ref();
-    let summary = match (status.phase, replication.map(|it| (it.stage, it.in_sync))) {
+    let summary = match (
+        status.phase,
+        replication.map(|stream| (stream.stage, stream.in_sync)),
+    ) {
         _ if status.intent == Intent::Cancel => "The job is being cancelled.",
-        _ if replication.is_some_and(|it| it.running_resync().is_some()) => {
+        _ if replication.is_some_and(|stream| stream.running_resync().is_some()) => {
             "A resync is rewriting the rows that differ from the source."
         }
-        _ if status.follow.as_ref().is_some_and(|it| it.completing) => {
+        _ if status
+            .follow
+            .as_ref()
+            .is_some_and(|follow| follow.completing) =>
+        {
             "The job is being completed."
         }
         (Phase::Following, Some((_, true))) if job.parent.is_some() => {
@@ -348,7 +355,8 @@ fn running(job: &JobSummary, commands: Commands) -> Assessment {
         _ if job.current_step().is_some() => "The copied rows are being indexed or checked.",
         _ => "Rows are being copied.",
     };
-    let is_throttled = { status.throttle.as_ref() }.is_some_and(|it| !it.reasons.is_empty());
+    let is_throttled =
+        { status.throttle.as_ref() }.is_some_and(|throttle| !throttle.reasons.is_empty());
     if is_throttled {
         healthy(
             summary,

@@ -130,7 +130,10 @@ impl History {
             return Forecast::default();
         };
         let remaining = progress.rows_estimated - progress.rows;
-        let is_behind = summary.replication.as_ref().is_some_and(|it| !it.in_sync);
+        let is_behind = summary
+            .replication
+            .as_ref()
+            .is_some_and(|stream| !stream.in_sync);
         let eta_ms = if status.stalled.is_some() {
             None
         } else if let Some(step) = summary.current_step() {
@@ -245,7 +248,10 @@ mod tests {
         assert_eq!(history.points(JOB, Range::Recent).len(), RECENT_POINTS_MAX);
         let day = history.points(JOB, Range::Day);
         assert_eq!(day.len(), DAY_POINTS_MAX + 1);
-        assert_eq!(day.iter().filter_map(|it| it.lag_ms).max(), Some(9_000));
+        assert_eq!(
+            day.iter().filter_map(|point| point.lag_ms).max(),
+            Some(9_000)
+        );
         assert_eq!(day[0].rows_per_second, Some(100.0));
         for id in 2..500 {
             record(&mut history, JobId(id), 1, 0);

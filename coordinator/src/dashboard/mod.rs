@@ -53,7 +53,9 @@ impl Dashboard {
         access: &AccessConfig,
         addresses: [&str; 2],
     ) -> Arc<Dashboard> {
-        let own = addresses.iter().filter_map(|it| it.rsplit_once(':'));
+        let own = addresses
+            .iter()
+            .filter_map(|address| address.rsplit_once(':'));
         let own = own.map(|(host, _)| host.to_owned());
         let dashboard = Arc::new(Dashboard {
             admin: AdminService::new(shared.clone()),
@@ -122,19 +124,21 @@ impl Dashboard {
         let members = Vec::from_iter(
             std::mem::take(&mut summary.members)
                 .into_iter()
-                .map(|it| self.job_resource(it)),
+                .map(|member| self.job_resource(member)),
         );
         let mut forecast = self.history().forecast(&summary);
         if !members.is_empty() {
-            let rates = members.iter().filter_map(|it| it.forecast.rows_per_second);
+            let rates = members
+                .iter()
+                .filter_map(|member| member.forecast.rows_per_second);
             forecast.rows_per_second = rates.reduce(|sum, rate| sum + rate);
             // The end is unknown while a member's copy has no estimate.
-            let is_known = members
-                .iter()
-                .all(|it| it.forecast.eta_ms.is_some() || it.summary.status.phase > Phase::Copying);
+            let is_known = members.iter().all(|member| {
+                member.forecast.eta_ms.is_some() || member.summary.status.phase > Phase::Copying
+            });
             forecast.eta_ms = members
                 .iter()
-                .filter_map(|it| it.forecast.eta_ms)
+                .filter_map(|member| member.forecast.eta_ms)
                 .max()
                 .filter(|_| is_known);
         }

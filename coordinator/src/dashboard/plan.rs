@@ -55,22 +55,25 @@ pub(crate) fn column_page(job: Option<&Job>, filter: &PageFilter) -> ColumnPage 
         }
     }
     all.sort_by_key(|(_, column)| Reverse(column.verdict));
-    let (paging, page) = filter.select(all, |(table, it)| {
-        let (name, column) = (table.source.full_name(), table.source_name(&it.column));
-        format!("{name}.{column} {} {} {:?}", it.from, it.to, it.verdict)
+    let (paging, page) = filter.select(all, |(table, mapping)| {
+        let (name, column) = (table.source.full_name(), table.source_name(&mapping.column));
+        format!(
+            "{name}.{column} {} {} {:?}",
+            mapping.from, mapping.to, mapping.verdict
+        )
     });
-    let columns = page.into_iter().map(|(table, it)| ColumnMapping {
+    let columns = page.into_iter().map(|(table, mapping)| ColumnMapping {
         source: format!(
             "{}.{}",
             table.source.full_name(),
-            table.source_name(&it.column)
+            table.source_name(&mapping.column)
         ),
-        target: format!("{}.{}", table.target.full_name(), it.column),
-        from: it.from.clone(),
-        to: it.to.clone(),
-        verdict: it.verdict,
-        losses: it.losses.clone(),
-        why: it.why.clone(),
+        target: format!("{}.{}", table.target.full_name(), mapping.column),
+        from: mapping.from.clone(),
+        to: mapping.to.clone(),
+        verdict: mapping.verdict,
+        losses: mapping.losses.clone(),
+        why: mapping.why.clone(),
     });
     ColumnPage {
         paging,
@@ -83,7 +86,7 @@ pub(crate) fn inventory_page(job: Option<&Job>, filter: &PageFilter) -> Inventor
     let mut inventory = job.map(Job::inventory).unwrap_or_default();
     inventory
         .items
-        .sort_by_key(|it| (it.consequence().is_none(), it.consequence()));
+        .sort_by_key(|item| (item.consequence().is_none(), item.consequence()));
     let (paging, items) = filter.select(inventory.items, Item::title);
     InventoryPage {
         paging,

@@ -79,7 +79,7 @@ pub(crate) fn answer(shared: &CoordinatorContext, query: &Query) -> Result<Vec<u
                     let status = status.with_details(state, view);
                     let mut page = table_page(state, &status, filter);
                     page.context.is_unreported = replication(state, view, status.id)
-                        .is_some_and(|it| it.lag_bytes.is_none());
+                        .is_some_and(|stream| stream.lag_bytes.is_none());
                     proto::to_json(&page)
                 }
                 Query::Columns(name, filter) => {
@@ -138,19 +138,23 @@ fn samples(state: &State, view: &ClusterView) -> Samples {
                 return false;
             };
             let partition = job.units.partition(no).filter(|_| lease.job == id);
-            partition.is_some_and(|it| it.epoch == lease.epoch && it.stage.worker().is_some())
+            partition.is_some_and(|partition| {
+                partition.epoch == lease.epoch && partition.stage.worker().is_some()
+            })
         });
         let rows = in_flight.map(|(_, progress)| progress.rows);
         let rows = rows.chain(job.totals.iter().map(|totals| totals.digest.rows));
-        let replication = replication(state, view, id).filter(|it| it.lag_ms.is_some());
+        let replication = replication(state, view, id).filter(|stream| stream.lag_ms.is_some());
         Sample {
             id,
             phase: job.phase(),
             intent: job.intent,
             rows: (job.phase() == Phase::Copying || job.verdicts().next().is_some())
                 .then(|| rows.chain(job.verdicts().map(rows_compared)).sum()),
-            changes_per_second: replication.as_ref().map(|it| it.applied_per_second.rows()),
-            lag_ms: replication.and_then(|it| it.lag_ms),
+            changes_per_second: replication
+                .as_ref()
+                .map(|stream| stream.applied_per_second.rows()),
+            lag_ms: replication.and_then(|stream| stream.lag_ms),
         }
     };
     Samples {
@@ -167,7 +171,7 @@ fn rows_compared(verdict: &TableVerdict) -> u64 {
 fn replication(state: &State, view: &ClusterView, id: JobId) -> Option<FollowStatus> {
     let (id, _) = state
         .stream_of(id)
-        .filter(|(_, it)| !it.phase().is_ended())?;
+        .filter(|(_, job)| !job.phase().is_ended())?;
     status::replication_status(state, id, Some(view))
 }
 
@@ -251,7 +255,7 @@ fn last_verification(state: &State, parent: &JobStatus) -> Option<Verification> 
         .or(state.job_named(&parent.job))?;
     let is_verification = |job: &&Job| matches!(job.spec.purpose, JobPurpose::Verify(_));
     let job = comparisons(state, stream).filter(is_verification).last()?;
-    let is_sampled = matches!(&job.spec.purpose, JobPurpose::Verify(it) if it.sample_permille.is_some() || !it.columns.is_empty());
+    let is_sampled = matches!(&job.spec.purpose, JobPurpose::Verify(options) if options.sample_permille.is_some() || !options.columns.is_empty());
     let tables = |job: &Job| {
         job.totals
             .len()
@@ -290,7 +294,7 @@ impl JobSummary {
     /// Returns the progress of the current step, or else of the copy, if it is known.
     pub(crate) fn percent(&self) -> Option<u64> {
         match self.current_step() {
-            Some(step) => step.permille.map(|it| u64::from(it / 10)),
+            Some(step) => step.permille.map(|permille| u64::from(permille / 10)),
             None => (self.progress.tables > 0).then_some(self.progress.percent),
         }
     }
@@ -323,9 +327,9 @@ fn summarize(state: &State, view: &ClusterView, mut status: JobStatus) -> JobSum
         let sum = |field: fn(&TableVerdict) -> u64| verify.tables.iter().map(field).sum::<u64>();
         progress.rows = sum(rows_compared);
         progress.rows_estimated = status.rows_estimated.max(progress.rows);
-        progress.percent =
-            sum(|it| it.ranges_done.into()) * 100 / sum(|it| it.ranges.into()).max(1);
-        sum(|it| it.counts.differing())
+        progress.percent = sum(|verdict| verdict.ranges_done.into()) * 100
+            / sum(|verdict| verdict.ranges.into()).max(1);
+        sum(|verdict| verdict.counts.differing())
     });
     let completion_effect = match status.phase {
         Phase::CutOver => Some(describe_cleanup(&status, false)),
@@ -375,17 +379,21 @@ fn summarize_group(state: &State, view: &ClusterView, name: &str) -> Option<JobS
     let detailed = status::group_status(state, name, view)?;
     let members = status::member_statuses(state, name, view);
     let merged = status::merge_statuses(name, &members);
-    let members = Vec::from_iter(members.into_iter().map(|it| summarize(state, view, it)));
-    let progress = || members.iter().map(|it| it.progress);
+    let members = Vec::from_iter(
+        members
+            .into_iter()
+            .map(|member| summarize(state, view, member)),
+    );
+    let progress = || members.iter().map(|member| member.progress);
     let mut group = summarize(state, view, merged);
     let total = &mut group.progress;
-    total.rows = progress().map(|it| it.rows).sum();
-    total.rows_estimated = progress().map(|it| it.rows_estimated).sum();
-    total.tables = progress().map(|it| it.tables).sum();
-    total.tables_verified = progress().map(|it| it.tables_verified).sum();
-    let is_copied = |it: &JobSummary| {
-        it.progress.percent == 100
-            || (Phase::Indexing..=Phase::Completed).contains(&it.status.phase)
+    total.rows = progress().map(|progress| progress.rows).sum();
+    total.rows_estimated = progress().map(|progress| progress.rows_estimated).sum();
+    total.tables = progress().map(|progress| progress.tables).sum();
+    total.tables_verified = progress().map(|progress| progress.tables_verified).sum();
+    let is_copied = |member: &JobSummary| {
+        member.progress.percent == 100
+            || (Phase::Indexing..=Phase::Completed).contains(&member.status.phase)
     };
     total.percent = match members.iter().all(is_copied) {
         true => 100,
@@ -393,29 +401,37 @@ fn summarize_group(state: &State, view: &ClusterView, name: &str) -> Option<JobS
     };
     let streams = members
         .iter()
-        .filter_map(|it| Some((it.status.job.as_str(), it.replication.as_ref()?)));
+        .filter_map(|member| Some((member.status.job.as_str(), member.replication.as_ref()?)));
     group.replication = status::merge_replication(&Vec::from_iter(streams), members.len());
     group.lag_check = members
         .iter()
-        .filter_map(|it| it.lag_check.clone())
-        .max_by_key(|it| it.grade);
+        .filter_map(|member| member.lag_check.clone())
+        .max_by_key(|check| check.grade);
     group.differences_found_by = members
         .iter()
-        .find_map(|it| it.differences_found_by.clone());
+        .find_map(|member| member.differences_found_by.clone());
     group.omissions = detailed.inventory.describe_omissions();
-    group.is_replicating = members.iter().all(|it| it.is_replicating);
-    let verifications: Option<Vec<Verification>> =
-        members.iter().map(|it| it.verification.clone()).collect();
+    group.is_replicating = members.iter().all(|member| member.is_replicating);
+    let verifications: Option<Vec<Verification>> = members
+        .iter()
+        .map(|member| member.verification.clone())
+        .collect();
     group.verification = verifications
         .into_iter()
         .flatten()
-        .max_by_key(|it| (it.has_differences, it.exit_code != Some(0), it.is_partial));
+        .max_by_key(|verification| {
+            (
+                verification.has_differences,
+                verification.exit_code != Some(0),
+                verification.is_partial,
+            )
+        });
     group.sync = None;
     group.details.steps = detailed.steps;
     let cancelled = members
         .iter()
-        .find(|it| it.status.phase == Phase::Cancelled);
-    group.cancelled_member = cancelled.map(|it| it.status.job.clone());
+        .find(|member| member.status.phase == Phase::Cancelled);
+    group.cancelled_member = cancelled.map(|member| member.status.job.clone());
     group.members = members;
     Some(group)
 }
@@ -491,7 +507,12 @@ fn event_page(state: &State, filter: &EventFilter) -> Result<EventPage, Status> 
     let (older, page) = found.split_at(found.len().saturating_sub(page_rows(filter.limit)));
     let events = page.iter().rev();
     Ok(EventPage {
-        events: events.map(|it| status::event_to_json(state, it)).collect(),
-        older: page.first().filter(|_| !older.is_empty()).map(|it| it.seq),
+        events: events
+            .map(|event| status::event_to_json(state, event))
+            .collect(),
+        older: page
+            .first()
+            .filter(|_| !older.is_empty())
+            .map(|event| event.seq),
     })
 }

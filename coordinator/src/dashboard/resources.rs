@@ -54,9 +54,9 @@ impl JobsResource {
         policy_errors: Option<PolicyErrors>,
     ) -> JobsResource {
         jobs.retain(|job| {
-            let it = &job.summary.status;
+            let status = &job.summary.status;
             matches_search(&filter.search, || {
-                format!("{} {} {}", it.job, it.source, it.target)
+                format!("{} {} {}", status.job, status.source, status.target)
             })
         });
         if filter.sort != JobOrder::Newest {
@@ -82,7 +82,7 @@ impl JobsResource {
                     job.summary
                         .replication
                         .as_ref()
-                        .map(|it| (it.lag_ms.is_none(), it.lag_ms)),
+                        .map(|stream| (stream.lag_ms.is_none(), stream.lag_ms)),
                 )
             }),
         }
@@ -164,7 +164,9 @@ fn checklist(job: &JobSummary) -> Vec<Check> {
             status.authority.unwrap_or(Side::Source).other()
         )),
         _ if status.intent == Intent::Pause => Some("the job is paused".to_owned()),
-        (Some(it), None) if it.lag_bytes.is_none() => Some("no worker has reported it".to_owned()),
+        (Some(log), None) if log.lag_bytes.is_none() => {
+            Some("no worker has reported it".to_owned())
+        }
         (_, stall) => stall.as_ref().map(|stall| stall.reason.clone()),
     };
     let stopped = stopped.map(failed);

@@ -85,8 +85,9 @@ fn copy_progress(table: &TableStatus, verdict: Option<&TableVerdict>) -> (CopyPr
         None if table.rows_copied + table.rows_in_flight > 0 => CopyProgress::Copying,
         None => CopyProgress::Waiting,
     };
-    let compared =
-        |it: &TableVerdict| u64::from(it.ranges_done) * 100 / u64::from(it.ranges.max(1));
+    let compared = |verdict: &TableVerdict| {
+        u64::from(verdict.ranges_done) * 100 / u64::from(verdict.ranges.max(1))
+    };
     let percent = verdict.map_or_else(|| table_progress(table).percent(), compared);
     (state, percent)
 }
@@ -110,8 +111,12 @@ pub(crate) fn known_differences(
 ) -> Option<(String, BTreeMap<String, u64>)> {
     let can_switch = matches!(status.phase, Phase::Following | Phase::CutOver);
     let (_, job) = state.stream_of(status.id).filter(|_| can_switch)?;
-    let all = Vec::from_iter(comparisons(state, job).filter(|it| it.phase() == Phase::Completed));
-    let oldest = all.iter().position(|it| status::has_differences(it))?;
+    let all = Vec::from_iter(
+        comparisons(state, job).filter(|comparison| comparison.phase() == Phase::Completed),
+    );
+    let oldest = all
+        .iter()
+        .position(|comparison| status::has_differences(comparison))?;
     let (mut found_by, mut tables) = (None::<&String>, BTreeMap::<String, u64>::new());
     for (age, comparison) in all[oldest..].iter().rev().enumerate() {
         let mut own = differences_by_table(comparison);
@@ -143,7 +148,7 @@ pub(super) fn is_switching(status: &JobStatus) -> bool {
     status
         .cutover
         .iter()
-        .any(|it| !it.step.is_over() && !it.dry_run)
+        .any(|cutover| !cutover.step.is_over() && !cutover.dry_run)
 }
 
 fn table_context(state: &State, status: &JobStatus) -> TableContext {
@@ -151,7 +156,10 @@ fn table_context(state: &State, status: &JobStatus) -> TableContext {
     let is_own = |job: &Job| job.spec.reload.is_none() && job.spec.reverse.is_none();
     let is_replicating = is_replicating(state, status);
     let is_copied = status.partitions.committed == status.partitions.total;
-    let is_counted = status.table_states.values().any(|it| it.changes.is_some());
+    let is_counted = status
+        .table_states
+        .values()
+        .any(|table| table.changes.is_some());
     TableContext {
         is_live: is_replicating || matches!(status.phase, Phase::Following | Phase::CutOver),
         job: status.job.clone(),
@@ -171,7 +179,7 @@ fn differences_by_table(comparison: &Job) -> BTreeMap<String, u64> {
     let tables = comparison.plan.iter().flat_map(|plan| &plan.tables);
     let counts = tables.zip(comparison.verdicts());
     counts
-        .map(|(table, it)| (table.source.full_name(), it.counts.differing()))
+        .map(|(table, verdict)| (table.source.full_name(), verdict.counts.differing()))
         .collect()
 }
 
@@ -183,17 +191,20 @@ pub(crate) fn table_page(state: &State, status: &JobStatus, filter: &PageFilter)
         None => job.map(differences_by_table).unwrap_or_default(),
     };
     let is_uncounted = status.phase == Phase::Failed && job.is_some_and(status::has_differences);
-    let is_shown = |it: &&TableStateStatus| {
+    let is_shown = |table: &&TableStateStatus| {
         context.has_changes
-            || it.has_failed
+            || table.has_failed
             || context.is_live
             || matches!(
-                it.state.as_str(),
+                table.state.as_str(),
                 "stale" | "syncing" | "suspended" | "reloading"
             )
     };
     let mut rows = Vec::from_iter(status.tables.iter().enumerate().map(|(at, table)| {
-        let verdict = status.verify.as_ref().and_then(|it| it.tables.get(at));
+        let verdict = status
+            .verify
+            .as_ref()
+            .and_then(|verify| verify.tables.get(at));
         let (state, percent) = copy_progress(table, verdict);
         let name = status.active_name(table);
         TableRow {
@@ -212,7 +223,7 @@ pub(crate) fn table_page(state: &State, status: &JobStatus, filter: &PageFilter)
         let health = row
             .replication
             .as_ref()
-            .map_or((true, true), |it| (!it.has_failed, it.in_sync));
+            .map_or((true, true), |state| (!state.has_failed, state.in_sync));
         let size = Reverse(row.table.bytes_estimated);
         (
             health,
@@ -231,7 +242,7 @@ pub(crate) fn table_page(state: &State, status: &JobStatus, filter: &PageFilter)
     });
     context.new_tables = new
         .take(paging.limit)
-        .map(|(name, it)| (name.clone(), it.clone()))
+        .map(|(name, state)| (name.clone(), state.clone()))
         .collect();
     TablePage {
         paging,

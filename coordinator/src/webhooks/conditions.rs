@@ -144,7 +144,7 @@ fn observe_group<'a>(
     let group = job.group().filter(|_| is_running)?;
     let is_shared = match event {
         NotifyEvent::CaughtUp | NotifyEvent::Differences => true,
-        NotifyEvent::Stalled => job.attempt().is_some_and(|it| !it.step.is_over()),
+        NotifyEvent::Stalled => job.attempt().is_some_and(|attempt| !attempt.step.is_over()),
         NotifyEvent::Failed | NotifyEvent::LowHeadroom => false,
     };
     if !is_shared || !group.is_primary() {

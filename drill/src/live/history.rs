@@ -79,7 +79,7 @@ impl History {
     pub fn commits_after(&self, time: Duration, is_routed: bool, members: i64) -> Option<Vec<i64>> {
         let later = self
             .acknowledged()
-            .filter(|(_, it, _)| it.sent > time && it.is_routed == is_routed);
+            .filter(|(_, commit, _)| commit.sent > time && commit.is_routed == is_routed);
         let ids = BTreeMap::from_iter(later.map(|(id, ..)| (id % members, id)));
         (ids.len() as i64 == members).then(|| ids.into_values().collect())
     }
@@ -92,7 +92,9 @@ impl History {
         for (&(start, new), end) in self.switches.iter().zip(ends.chain([Duration::MAX])) {
             let on = |side: Side, from: Duration| {
                 let all = self.acknowledged();
-                all.filter(move |(_, it, _)| it.side == side && (from..end).contains(&it.sent))
+                all.filter(move |(_, commit, _)| {
+                    commit.side == side && (from..end).contains(&commit.sent)
+                })
             };
             if let Some(opened) = on(new, start).map(|(_, _, at)| at).min() {
                 count += on(new.other(), opened).count() as u64;

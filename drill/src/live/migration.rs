@@ -575,11 +575,12 @@ impl<'a> Migration<'a> {
 
     /// Adds the running step to `what`, and the cause of a delay if the status has one.
     fn describe_wait(&self, what: &str) -> String {
-        let running = self.attempt().filter(|it| !it.step.is_over());
-        let during =
-            running.map_or_else(String::new, |it| format!(", while {}", it.step.activity()));
+        let running = self.attempt().filter(|attempt| !attempt.step.is_over());
+        let during = running.map_or_else(String::new, |attempt| {
+            format!(", while {}", attempt.step.activity())
+        });
         let cause = running
-            .and_then(|it| it.tried_again.as_ref())
+            .and_then(|attempt| attempt.tried_again.as_ref())
             .map(|failure| &failure.what)
             .or(self.status.waits_for.as_ref())
             .or(self.status.limited_by.as_ref());

@@ -227,13 +227,23 @@ impl SuiteReport for DrillReport<LiveReport> {
 
     fn render_html(&self) -> String {
         let count = |label, total: u64| (label, format_count(total), html_class(total == 0));
-        let overlaps = self.scenarios.iter().any(|it| it.both_sides_writable);
-        let downtime = self.scenarios.iter().map(|it| it.write_downtime_ms).max();
+        let overlaps = self
+            .scenarios
+            .iter()
+            .any(|scenario| scenario.both_sides_writable);
+        let downtime = self
+            .scenarios
+            .iter()
+            .map(|scenario| scenario.write_downtime_ms)
+            .max();
         let counts = html::render_counts(&[
-            count("Transactions lost", self.total(|it| it.transactions_lost)),
+            count(
+                "Transactions lost",
+                self.total(|scenario| scenario.transactions_lost),
+            ),
             count(
                 "Transactions duplicated",
-                self.total(|it| it.transactions_duplicated),
+                self.total(|scenario| scenario.transactions_duplicated),
             ),
             (
                 "Both sides writable",

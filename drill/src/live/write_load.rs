@@ -78,7 +78,9 @@ impl WriteLoad {
     /// Creates the tables on the source, and starts the writers.
     pub async fn start(databases: &LiveDatabases) -> Result<WriteLoad> {
         let [sources, targets] = databases.endpoints.each_ref().map(|endpoints| {
-            let opened = endpoints.iter().map(|it| databases.first.open(it));
+            let opened = endpoints
+                .iter()
+                .map(|endpoint| databases.first.open(endpoint));
             opened.collect::<Result<Vec<_>>>()
         });
         let shared = Arc::new(Shared {

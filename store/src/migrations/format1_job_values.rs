@@ -43,7 +43,8 @@ pub(super) fn join_catalog_pages(state: &mut Document) {
 
 /// The planner's inputs were objects without statements.
 fn separate_findings(catalog: &mut Document) {
-    let mut take = |kind: &str| catalog.extract("objects", |it| it["kind"].as_str() == Some(kind));
+    let mut take =
+        |kind: &str| catalog.extract("objects", |object| object["kind"].as_str() == Some(kind));
     let names = |objects: Vec<Value>| {
         objects
             .iter()
@@ -122,7 +123,9 @@ fn retained_table(json: &str) -> Document {
 
 /// A violation and its constraint took the place of a column's name.
 fn separate_violations(verdict: &mut Document) {
-    let found = verdict.extract("problems", |it| text(&it["column"]).starts_with('\0'));
+    let found = verdict.extract("problems", |problem| {
+        text(&problem["column"]).starts_with('\0')
+    });
     let violations = found.iter().map(|problems| {
         let label = from_json(&text(&problems["column"])[1..]);
         let mut violation = problems["problems"][0].clone();
@@ -139,13 +142,18 @@ fn separate_violations(verdict: &mut Document) {
 fn name_sync_steps(job: &mut Document) {
     let newest = job
         .field("resync")
-        .and_then(|it| it.take_field("step_task"));
+        .and_then(|resync| resync.take_field("step_task"));
     for (no, task) in (0u64..).zip(job.list("tasks")) {
         if let Some(resync) = task.field("kind").and_then(|kind| kind.field("resync"))
             && let Some(mut fields) = resync.take_field("seal")
         {
-            let named = newest.as_ref().filter(|it| it[0].as_u64() == Some(no));
-            fields.set_field("step", named.map_or("seal".into(), |it| it[1].clone()));
+            let named = newest
+                .as_ref()
+                .filter(|step_task| step_task[0].as_u64() == Some(no));
+            fields.set_field(
+                "step",
+                named.map_or("seal".into(), |step_task| step_task[1].clone()),
+            );
             resync.set_field("step", fields);
         }
     }

@@ -58,7 +58,10 @@ fn skip_early_work(job: &mut Document) {
     early.set_field("statistics_added", true.into());
     job.set_field("early", early);
     let totals = list(&job["totals"]);
-    if totals.iter().all(|it| it["committed"] == it["partitions"]) {
+    if totals
+        .iter()
+        .all(|table| table["committed"] == table["partitions"])
+    {
         return;
     }
     let has_single_writer = job["plan"]["target"]["writers_max"].as_u64() == Some(1);

@@ -166,8 +166,16 @@ fn assert_job_is_kept(old: &Value, job: &Job, place: &str) {
     let active_side = old["authority"].as_str().unwrap_or("source");
     assert_kept(&active_side.into(), &job.active_side(), place);
     let attempt = job.attempt();
-    assert_kept(&old["cutover"]["round"], &attempt.map(|it| it.round), place);
-    assert_kept(&old["cutover"]["step"], &attempt.map(|it| it.step), place);
+    assert_kept(
+        &old["cutover"]["round"],
+        &attempt.map(|attempt| attempt.round),
+        place,
+    );
+    assert_kept(
+        &old["cutover"]["step"],
+        &attempt.map(|attempt| attempt.step),
+        place,
+    );
     // A partition's stage includes its commit decision.
     assert_kept(
         &old["partitions"],

@@ -67,7 +67,7 @@ fn must_complete(job: &Job) -> bool {
     let is_restored = job
         .units
         .tasks()
-        .any(|(_, it)| it.kind == TaskKind::Reconcile);
+        .any(|(_, task)| task.kind == TaskKind::Reconcile);
     job.spec.reload.is_none()
         && job.spec.reverse.is_none()
         && job.intent != Intent::Cancel
@@ -79,8 +79,8 @@ fn must_complete(job: &Job) -> bool {
 fn act_as_operator(model: &mut ClusterModel, resumed: &mut BTreeSet<JobId>) {
     let command_for = |(id, job): (JobId, &Job)| {
         let is_stopped = job.phase() == Phase::Failed || job.intent == Intent::Pause;
-        let attempt = job.attempt().filter(|it| !it.step.is_over());
-        Some(match attempt.map(|it| (it.step, it.round)) {
+        let attempt = job.attempt().filter(|attempt| !attempt.step.is_over());
+        Some(match attempt.map(|attempt| (attempt.step, attempt.round)) {
             _ if is_stopped && job.ending().is_none() && resumed.insert(id) => Command::SetIntent {
                 job: id,
                 intent: Intent::Run,
@@ -115,7 +115,7 @@ fn run_directive(model: &mut ClusterModel, lease: Lease, order: WorkOrder) -> bo
         loads: Vec::from_iter(
             specs
                 .iter()
-                .map(|it| ClusterModel::load_result(it.partition)),
+                .map(|spec| ClusterModel::load_result(spec.partition)),
         ),
         read_until: None,
     };
@@ -152,7 +152,7 @@ fn is_leased(job: &Job, lease: Lease) -> bool {
         WorkUnit::Partition(no) => job
             .units
             .partition(no)
-            .is_some_and(|it| it.stage.worker().is_some()),
+            .is_some_and(|partition| partition.stage.worker().is_some()),
     }
 }
 
@@ -169,7 +169,9 @@ fn task_result(model: &ClusterModel, job: &Job, lease: Lease, task: &TaskKind) -
     let followed = |checkpoint| TaskResult::Followed(Box::new(checkpoint));
     match task {
         TaskKind::Batch(members) => {
-            let results = members.iter().map(|it| task_result(model, job, lease, it));
+            let results = members
+                .iter()
+                .map(|member| task_result(model, job, lease, member));
             TaskResult::Batch(results.collect())
         }
         TaskKind::Inspect { .. } => TaskResult::Inspected(Box::new(catalog(&model.state, job))),
@@ -234,7 +236,7 @@ fn checkpoint(job: &Job) -> Checkpoint {
         position: job
             .secured
             .clone()
-            .map(|it| it.position)
+            .map(|secured| secured.position)
             .unwrap_or_default(),
         ..Checkpoint::default()
     });

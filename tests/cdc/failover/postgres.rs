@@ -177,7 +177,7 @@ async fn until_refused(cluster: &Cluster, reason: &str) {
 async fn until_partitions_committed(cluster: &Cluster, count: usize) {
     until("committed partitions", short_wait(), || async {
         let events = cluster.events(JOB).await;
-        let committed = events.iter().filter(|it| it["event"] == "committed");
+        let committed = events.iter().filter(|event| event["event"] == "committed");
         (committed.count() >= count).then_some(())
     })
     .await;
@@ -234,7 +234,7 @@ async fn a_job_survives_switchovers_during_the_copy_and_cdc_and_before_cutover()
     let events = cluster.events(JOB).await;
     let failovers = events
         .iter()
-        .filter(|it| it["event"] == "source_failed_over");
+        .filter(|event| event["event"] == "source_failed_over");
     assert_eq!(failovers.count(), 3);
     let complete = ["complete", "-j", JOB, "--yes", "--lift"];
     cluster.sterna(&complete).ok().await;

@@ -627,8 +627,8 @@ async fn a_migrated_table_that_cannot_be_synced_needs_a_verification() {
     )
     .await;
     let status = job
-        .until("the table to be unverified", |it| {
-            it.to_string().contains("\"state\":\"unverified\"")
+        .until("the table to be unverified", |status| {
+            status.to_string().contains("\"state\":\"unverified\"")
         })
         .await;
     assert_eq!(status["follow"]["in_sync"], false);
@@ -641,8 +641,8 @@ async fn a_migrated_table_that_cannot_be_synced_needs_a_verification() {
     );
     run(&target, "UPDATE t SET n = 7 WHERE id = 1").await;
     job.run(&["verify"]).await.expect_ok();
-    job.until("the job to be in sync", |it| {
-        it["follow"]["in_sync"] == true
+    job.until("the job to be in sync", |status| {
+        status["follow"]["in_sync"] == true
     })
     .await;
     job.complete().await;

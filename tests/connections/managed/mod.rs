@@ -48,7 +48,7 @@ impl Imitation {
         servers[0].sql("shop", schema);
         let sides = servers
             .each_ref()
-            .map(|it| shop(Kind::Postgres, it.url("shop")));
+            .map(|server| shop(Kind::Postgres, server.url("shop")));
         Some((Imitation(sides), servers))
     }
 
@@ -60,7 +60,7 @@ impl Imitation {
         }
         let sides = servers
             .each_ref()
-            .map(|it| shop(Kind::Mysql9, url(it) + "shop"));
+            .map(|server| shop(Kind::Mysql9, url(server) + "shop"));
         sides[0].script(include_str!("shop_mysql.sql")).await;
         for side in &sides {
             side.script(script).await;

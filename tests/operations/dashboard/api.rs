@@ -46,7 +46,7 @@ async fn a_job_reports_its_health_its_end_its_limit_and_the_next_step() {
     assert!(
         job["next_command"]
             .as_str()
-            .is_some_and(|it| it.starts_with("sterna worker")),
+            .is_some_and(|command| command.starts_with("sterna worker")),
         "{job}"
     );
 
@@ -314,7 +314,7 @@ async fn a_job_in_sync_is_not_healthy_while_differences_or_failed_checks_are_kno
     assert!(
         job["next_command"]
             .as_str()
-            .is_some_and(|it| it.ends_with("--dry-run")),
+            .is_some_and(|command| command.ends_with("--dry-run")),
         "{job}"
     );
 }

@@ -22,8 +22,8 @@ async fn a_group_is_one_row_and_is_switched_as_a_whole() {
         .await;
     let http = Http::as_owner(&cluster, 0).await;
     let group = http
-        .until(GROUP, "the group to be in sync", |it| {
-            it["replication"]["in_sync"] == true
+        .until(GROUP, "the group to be in sync", |group| {
+            group["replication"]["in_sync"] == true
         })
         .await;
     assert_eq!(group["progress"]["rows"], 10);
@@ -54,15 +54,15 @@ async fn a_group_is_one_row_and_is_switched_as_a_whole() {
             .0
     };
     assert_eq!(act("shop", "verify").await, 200);
-    http.until(GROUP, "both verifications", |it| {
-        it["verification"]["exit_code"] == 0
+    http.until(GROUP, "both verifications", |group| {
+        group["verification"]["exit_code"] == 0
     })
     .await;
     assert_eq!(act("shop.s1", "cutover").await, 409);
     assert_eq!(act("shop", "cutover").await, 200);
     let group = http
-        .until(GROUP, "the cutover", |it| {
-            it["status"]["cutover"]["step"] == "done"
+        .until(GROUP, "the cutover", |group| {
+            group["status"]["cutover"]["step"] == "done"
         })
         .await;
     assert_eq!(group["members"][1]["status"]["authority"], "target");

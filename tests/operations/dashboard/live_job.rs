@@ -182,7 +182,7 @@ async fn a_failed_job_and_its_table_come_first_until_the_table_is_reloaded() {
     let text = cluster.sterna(&["status", "-j", "shop"]).ok().await.stdout;
     let applied = text.lines().find(|line| line.starts_with("applied"));
     assert!(
-        applied.is_some_and(|it| !it.ends_with("; 0 changes")),
+        applied.is_some_and(|line| !line.ends_with("; 0 changes")),
         "{text}"
     );
     assert_eq!(

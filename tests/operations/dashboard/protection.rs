@@ -95,8 +95,8 @@ async fn without_tls_the_api_needs_the_token_its_own_host_name_and_origin() {
         .await;
     cluster.start_coordinator(0);
     owner
-        .until("/api/v1/jobs", "the same token to work", |it| {
-            it["jobs"].is_array()
+        .until("/api/v1/jobs", "the same token to work", |body| {
+            body["jobs"].is_array()
         })
         .await;
 }

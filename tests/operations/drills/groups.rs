@@ -51,8 +51,8 @@ async fn survives_faults(kind: Kind, options: &[&str]) {
         for stage in ["cutover", "failback"] {
             let faults = scenario["faults"].as_array().expect("a list").iter();
             let steps = faults
-                .filter(|it| it["stage"] == stage)
-                .filter_map(|it| it["step"].as_str());
+                .filter(|fault| fault["stage"] == stage)
+                .filter_map(|fault| fault["step"].as_str());
             // A failback has no definitions to create unless it mirrors the schema.
             let with_work = |step: &&str| *step != "defining";
             assert!(
@@ -85,7 +85,7 @@ async fn write_stop_is_at_most_twice_that_of_one_job() {
             for _ in 0..rounds.parse::<u32>().expect("a number of rounds") {
                 let scenario = run_scenario(&servers, "live-baseline", options).await;
                 let switches = scenario["switches"].as_array().expect("a list").iter();
-                stops.extend(switches.filter_map(|it| it["write_downtime_ms"].as_u64()));
+                stops.extend(switches.filter_map(|switch| switch["write_downtime_ms"].as_u64()));
             }
             stops.sort_unstable();
             println!("{kind:?} {options:?}: write stops of {stops:?} ms");
@@ -94,7 +94,9 @@ async fn write_stop_is_at_most_twice_that_of_one_job() {
         results.push(medians);
     }
     assert!(
-        results.iter().all(|it| it[1].max(it[2]) <= 2 * it[0]),
+        results
+            .iter()
+            .all(|medians| medians[1].max(medians[2]) <= 2 * medians[0]),
         "{results:?}"
     );
 }

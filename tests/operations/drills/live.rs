@@ -37,7 +37,7 @@ pub fn assert_passed(finished: &CommandOutput) -> Vec<Value> {
         let switches = scenario["switches"].as_array().expect("a list").iter();
         let done = switches.filter(|switch| switch["rolled_back"] == false);
         assert_eq!(
-            Vec::from_iter(done.filter_map(|it| it["to"].as_str())),
+            Vec::from_iter(done.filter_map(|switch| switch["to"].as_str())),
             ["target", "source"]
         );
     }
@@ -60,7 +60,10 @@ impl Servers {
             env.database(from, "live_source").await,
             env.database(to, "live_target").await,
         ];
-        if let Some(database) = databases.iter().find(|it| it.kind == Kind::Postgres) {
+        if let Some(database) = databases
+            .iter()
+            .find(|database| database.kind == Kind::Postgres)
+        {
             database
                 .exec(&[format!("CREATE ROLE {role} LOGIN REPLICATION CREATEDB")])
                 .await;
@@ -77,7 +80,7 @@ impl Servers {
         let [source, target] = self
             .databases
             .each_ref()
-            .map(|it| it.url.replace("//postgres@", &account));
+            .map(|database| database.url.replace("//postgres@", &account));
         sterna(&self.env.dir, &["drill"])
             .args(args)
             .args(&[source.as_str(), &target, "-o", "json"])
@@ -85,7 +88,11 @@ impl Servers {
 
     /// Asserts that no scratch database is left, which would keep the role from being dropped.
     async fn assert_clean(&self) {
-        if let Some(database) = self.databases.iter().find(|it| it.kind == Kind::Postgres) {
+        if let Some(database) = self
+            .databases
+            .iter()
+            .find(|database| database.kind == Kind::Postgres)
+        {
             database.exec(&[format!("DROP ROLE {}", self.role)]).await;
         }
     }
@@ -115,9 +122,10 @@ async fn worker_is_killed_at_each_step_in_both_directions() {
     let scenario = &assert_passed(&finished)[0];
     for stage in ["cutover", "failback"] {
         let faults = scenario["faults"].as_array().expect("a list").iter();
-        let recovered = faults.filter(|it| it["stage"] == stage && it["recovery_ms"].is_u64());
+        let recovered =
+            faults.filter(|fault| fault["stage"] == stage && fault["recovery_ms"].is_u64());
         assert_eq!(
-            Vec::from_iter(recovered.filter_map(|it| it["step"].as_str())).join(" "),
+            Vec::from_iter(recovered.filter_map(|fault| fault["step"].as_str())).join(" "),
             STEPS
         );
     }

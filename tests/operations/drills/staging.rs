@@ -267,7 +267,9 @@ async fn standard_from_postgres_to_mysql9() {
 async fn edge_cases_pass(from: Kind, to: Kind) {
     let env = TestEnv::new(&[from, to]).await.expect("always tested");
     let (source, options) = if from == to {
-        let options = accepted_omissions(from).iter().map(|it| (*it).to_owned());
+        let options = accepted_omissions(from)
+            .iter()
+            .map(|option| (*option).to_owned());
         (
             create_torture_database(&env, from).await,
             Vec::from_iter(options),

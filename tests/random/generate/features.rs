@@ -177,13 +177,15 @@ pub fn are_supported(story: &Story, labels: &Labels) -> bool {
             || story
                 .features(story.events())
                 .iter()
-                .all(|it| is_group_feature(it)))
+                .all(|feature| is_group_feature(feature)))
 }
 
 fn is_group_feature(feature: &str) -> bool {
     feature.starts_with("from-")
         || feature.starts_with("to-")
-        || GROUP_FEATURES.split_whitespace().any(|it| it == feature)
+        || GROUP_FEATURES
+            .split_whitespace()
+            .any(|other| other == feature)
         || GROUP_SETUPS.iter().any(|row| label(row.0) == feature)
 }
 

@@ -142,25 +142,24 @@ impl<'a> Tenants<'a> {
                 sql.push(format!(
                     "INSERT INTO orders (id, tenant, amount, note) VALUES ({values})"
                 ));
-                sql.extend(children.map(|it| {
-                    format!("INSERT INTO {it} (order_id, tenant) VALUES ({id}, {tenant})")
+                sql.extend(children.map(|child| {
+                    format!("INSERT INTO {child} (order_id, tenant) VALUES ({id}, {tenant})")
                 }));
             }
             (true, Some((tenant, amount))) => {
                 sql.push(format!(
                     "UPDATE orders SET tenant = {tenant}, amount = {amount} WHERE id = {id}"
                 ));
-                sql.extend(
-                    children.map(|it| {
-                        format!("UPDATE {it} SET tenant = {tenant} WHERE order_id = {id}")
-                    }),
-                );
+                sql.extend(children.map(|child| {
+                    format!("UPDATE {child} SET tenant = {tenant} WHERE order_id = {id}")
+                }));
             }
             (true, None) => {
                 sql.push(format!("DELETE FROM orders WHERE id = {id}"));
-                let without_cascade = children.filter(|it| **it != "item");
+                let without_cascade = children.filter(|child| **child != "item");
                 sql.extend(
-                    without_cascade.map(|it| format!("DELETE FROM {it} WHERE order_id = {id}")),
+                    without_cascade
+                        .map(|child| format!("DELETE FROM {child} WHERE order_id = {id}")),
                 );
             }
         }

@@ -59,7 +59,10 @@ impl Run<'_> {
                         self.plan_repair().await?;
                         Box::pin(self.drop_index_and_repair()).await.map(|()| true)
                     }
-                    _ => Ok(event == Event::Verify && verified.is_some_and(|it| it.code == 0)),
+                    _ => {
+                        Ok(event == Event::Verify
+                            && verified.is_some_and(|output| output.code == 0))
+                    }
                 };
             }
             Event::Verify => self.damage_and_verify().await?,

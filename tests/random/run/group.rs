@@ -92,15 +92,16 @@ fn job_file(story: &Story, [sources, targets]: &[Vec<Database>; 2]) -> String {
     ];
     let method = methods
         .iter()
-        .find(|it| story.has(it.0))
-        .map_or("modulo", |it| it.1);
+        .find(|method| story.has(method.0))
+        .map_or("modulo", |method| method.1);
     let mut file = format!(
         "name = 'shop'\n{single}sharding = {{ method = '{method}', key = 'tenant', \
          reference = ['region'] }}\n{key} = [\n"
     );
     for (index, shard) in shards.iter().enumerate() {
-        let values =
-            Vec::from_iter(TENANTS.filter(|it| tenants::home(story, *it, shards.len()) == index));
+        let values = Vec::from_iter(
+            TENANTS.filter(|tenant| tenants::home(story, *tenant, shards.len()) == index),
+        );
         let (from, to) = (values[0], values[values.len() - 1] + 1);
         let bounds = match (method, index) {
             ("list", 0) => ", default = true, nulls = true".to_owned(),

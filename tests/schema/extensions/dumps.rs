@@ -20,7 +20,7 @@ fn dump_entries(server: &PgServer) -> BTreeMap<String, Vec<String>> {
         let (header, body) = entry.split_once('\n').unwrap_or((entry, ""));
         let lines = body
             .lines()
-            .filter(|it| !it.is_empty() && !it.starts_with("SET default_table"));
+            .filter(|line| !line.is_empty() && !line.starts_with("SET default_table"));
         let mut lines = Vec::from_iter(lines.map(str::to_owned));
         if header.starts_with("Data for ") {
             lines.sort();
@@ -38,8 +38,11 @@ fn assert_differences_are_listed(source: &PgServer, target: &PgServer, status: &
         dump_entries(target),
         listed_items(status),
     );
-    assert!(left.keys().any(|it| it.starts_with("Data for Name: job;")));
-    let lists_chunks = listed.iter().any(|it| it == "chunk layout reading");
+    assert!(
+        left.keys()
+            .any(|header| header.starts_with("Data for Name: job;"))
+    );
+    let lists_chunks = listed.iter().any(|item| item == "chunk layout reading");
     let mut unlisted = Vec::new();
     for header in BTreeSet::from_iter(left.keys().chain(right.keys())) {
         let is_listed = lists_chunks && header.contains("; Schema: _timescaledb_");

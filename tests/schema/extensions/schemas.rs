@@ -44,7 +44,7 @@ async fn definitions_keep_the_implicit_operators_of_extensions() {
         // The lines of psql's meta-commands have a random key.
         Vec::from_iter(
             dump.lines()
-                .filter(|it| !it.starts_with('\\'))
+                .filter(|line| !line.starts_with('\\'))
                 .map(str::to_owned),
         )
     });
@@ -87,7 +87,9 @@ async fn check_names_an_extension_that_the_target_has_in_another_schema() {
     let check = Sterna::new(dir.path(), &["check", &source, &target, "-o", "json"]);
     let report = check.ok().await.json();
     let mut checks = report["checks"].as_array().expect("checks").iter();
-    let objects = checks.find(|it| it["name"] == "objects").expect("listed");
+    let objects = checks
+        .find(|check| check["name"] == "objects")
+        .expect("listed");
     server.sql("target", objects["fixes"][0].as_str().expect("a statement"));
     // The account cannot comment on the provider's schema.
     clone(&dir, &source, &target).ok().await;

@@ -115,7 +115,10 @@ async fn what_the_account_may_not_create_is_listed() {
         "tablespace fast of item rejected performance",
         "view near missing_dependency behavior",
     ] {
-        assert!(predicted.iter().any(|it| it == item), "{predicted:#?}");
+        assert!(
+            predicted.iter().any(|other| other == item),
+            "{predicted:#?}"
+        );
     }
     let copied = sterna(
         &dir,

@@ -447,7 +447,7 @@ async fn the_inventory_classifies_every_kind_of_postgres_18() {
     server.sql("postgres", EXTENSION_TABLE);
     server.sql(
         "src",
-        &Vec::from_iter(OBJECTS.iter().map(|it| it.2)).join(";\n"),
+        &Vec::from_iter(OBJECTS.iter().map(|object| object.2)).join(";\n"),
     );
     let (dir, source, target) = (TestDir::new(), server.url("src"), server.url("postgres"));
     let plan = Sterna::new(dir.path(), &["plan", &source, &target, "-o", "json"]);

@@ -51,10 +51,9 @@ pub(super) fn check(spec: &JobSpec, tables: &[TableSchema]) -> Option<Check> {
 /// Warns about the tables whose stored generated values verification may not compare in full.
 pub(super) fn check_generated_values(plan: &Plan, spec: &JobSpec) -> Option<Check> {
     let is_stored = |column: &Column| {
-        column
-            .generated
-            .as_ref()
-            .is_some_and(|it| it.stored && !it.expression.starts_with("ROW "))
+        column.generated.as_ref().is_some_and(|generation| {
+            generation.stored && !generation.expression.starts_with("ROW ")
+        })
     };
     let may_change = plan.source.archive.is_none() && (plan.snapshot || spec.allow_changing_source);
     let may_be_inexact =
@@ -69,7 +68,7 @@ pub(super) fn check_generated_values(plan: &Plan, spec: &JobSpec) -> Option<Chec
             .columns
             .iter()
             .any(is_stored)
-            || (may_be_inexact && table.columns.iter().any(|it| it.generated))
+            || (may_be_inexact && table.columns.iter().any(|column| column.generated))
         {
             names.push(table.source.full_name());
         }

@@ -62,8 +62,8 @@ fn unrepairable_tables(spec: &JobSpec, planned: &PlannedCatalog<'_>) -> Option<S
     let tables = plan
         .tables
         .iter()
-        .filter(|it| plan.is_shared(it) && it.change_key().is_empty());
-    let names = Vec::from_iter(tables.map(|it| it.source.full_name()));
+        .filter(|table| plan.is_shared(table) && table.change_key().is_empty());
+    let names = Vec::from_iter(tables.map(|table| table.source.full_name()));
     (!names.is_empty()).then(|| format_name_list(&names))
 }
 

@@ -58,9 +58,9 @@ impl ConnectionMonitor {
     pub fn update(&self, directives: Vec<ConnectionDirective>, secrets: &Secrets) {
         let mut endpoints = lock_unpoisoned(&self.endpoints);
         lock_unpoisoned(&self.measurements.capacities).retain(|url, _| {
-            directives
-                .iter()
-                .any(|it| it.measure_interval_ms > 0 && it.endpoint.url == *url)
+            directives.iter().any(|directive| {
+                directive.measure_interval_ms > 0 && directive.endpoint.url == *url
+            })
         });
         let has_many = directives.len() > MonitoredSide::ALL.len();
         self.measurements

@@ -77,7 +77,7 @@ pub(crate) async fn monitor_blockers(ctx: &TaskContext, task: Option<&TaskKind>)
         };
         let server = server.url.split('?').next().unwrap_or_default();
         ctx.meter
-            .set_blocker(found.map(|it| format!("{it}, on {server}")));
+            .set_blocker(found.map(|blocker| format!("{blocker}, on {server}")));
         sleep(pause).await;
     }
 }

@@ -37,7 +37,10 @@ impl RetainedLogMonitor {
         let mut current = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if jobs.is_empty() {
             *current = None;
-        } else if current.as_ref().is_none_or(|it| it.jobs != jobs) {
+        } else if current
+            .as_ref()
+            .is_none_or(|measuring| measuring.jobs != jobs)
+        {
             let (sender, sizes) = watch::channel(known);
             let mut task = JoinSet::new();
             task.spawn(measure_repeatedly(jobs.to_vec(), secrets.clone(), sender));
@@ -54,7 +57,7 @@ impl RetainedLogMonitor {
         let current = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         current
             .as_ref()
-            .map(|it| it.sizes.borrow().clone())
+            .map(|measuring| measuring.sizes.borrow().clone())
             .unwrap_or_default()
     }
 }
@@ -91,6 +94,6 @@ async fn measure(job: &JobUid, source: &Endpoint, secrets: &Secrets) -> Option<u
         .ok()?;
     resources
         .iter()
-        .find(|it| it.job == *job)
-        .map(|it| it.bytes)
+        .find(|slot| slot.job == *job)
+        .map(|slot| slot.bytes)
 }

@@ -48,9 +48,11 @@ pub struct Assessment {
 impl Assessment {
     /// Returns the decisions that do not summarize findings.
     pub fn further_decisions(&self) -> impl Iterator<Item = &Decision> {
-        self.decisions
-            .iter()
-            .filter(|decision| self.findings.iter().all(|it| it.code != decision.code))
+        self.decisions.iter().filter(|decision| {
+            self.findings
+                .iter()
+                .all(|finding| finding.code != decision.code)
+        })
     }
 }
 
@@ -93,7 +95,7 @@ pub async fn run(
     };
 
     let assessment = Box::pin(assess((spec, secrets), &input, job, &scanned, &checks)).await;
-    checks.retain(|it| it.name != assessment_input::BEHAVIOR_CHECK);
+    checks.retain(|check| check.name != assessment_input::BEHAVIOR_CHECK);
     checks.push(summary(&assessment));
     Ok(Ok((checks, Some(assessment))))
 }
@@ -135,9 +137,9 @@ fn unlogged_tables(input: &AssessmentInput) -> Option<Decision> {
     let tables = input
         .target_tables
         .iter()
-        .filter(|it| from != to && to.dialect().log_gap(it) == Some(LogGap::Unlogged));
-    let mut names = Vec::from_iter(tables.map(|it| it.full_name()));
-    names.retain(|name| input.loaded_tables.iter().any(|it| it.name == *name));
+        .filter(|table| from != to && to.dialect().log_gap(table) == Some(LogGap::Unlogged));
+    let mut names = Vec::from_iter(tables.map(|table| table.full_name()));
+    names.retain(|name| input.loaded_tables.iter().any(|table| table.name == *name));
     let decision = Decision::new(
         "unlogged-target",
         names,
@@ -204,7 +206,7 @@ async fn scan(
         RunOutcome::Done(ended) => ended.status,
     };
     embedded::require_completed(&status)?;
-    let results = status.verify.into_iter().flat_map(|it| it.tables);
+    let results = status.verify.into_iter().flat_map(|verify| verify.tables);
     Ok(Ok(status
         .tables
         .into_iter()
@@ -243,8 +245,8 @@ fn existing_tables(tables: &[OverwrittenTable]) -> Finding {
     match Vec::from_iter(
         tables
             .iter()
-            .filter(|it| it.rows > 0)
-            .map(|it| it.name.clone()),
+            .filter(|table| table.rows > 0)
+            .map(|table| table.name.clone()),
     ) {
         filled if filled.is_empty() => Finding {
             resolution: Some(Resolution::TruncateTarget),
@@ -275,11 +277,13 @@ fn schema_history(table: &OverwrittenTable) -> Finding {
 
 fn summary(assessment: &Assessment) -> Check {
     let count = |severity| {
-        let findings = assessment.findings.iter().map(|it| it.severity);
-        let decisions = assessment.further_decisions().map(|it| it.severity);
+        let findings = assessment.findings.iter().map(|finding| finding.severity);
+        let decisions = assessment
+            .further_decisions()
+            .map(|decision| decision.severity);
         findings
             .chain(decisions)
-            .filter(|it| *it == severity)
+            .filter(|other| *other == severity)
             .count() as u64
     };
     let scanned = format!(

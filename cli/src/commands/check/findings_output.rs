@@ -53,7 +53,7 @@ fn details(finding: &Finding) -> Vec<String> {
         finding
             .resolution
             .iter()
-            .map(|it| format!("fix     {}", setting(it))),
+            .map(|resolution| format!("fix     {}", setting(resolution))),
     );
     match (&finding.choice, finding.advice.as_str()) {
         (Some(choice), effect) => lines.push(format!("choice  {}: {effect}", setting(choice))),
@@ -66,7 +66,8 @@ fn details(finding: &Finding) -> Vec<String> {
 fn decision_details(decision: &Decision) -> Vec<String> {
     let label = if decision.is_active { "fix" } else { "choice" };
     let shown = decision.settings.iter().take(SETTINGS_MAX);
-    let mut lines = Vec::from_iter(shown.map(|it| format!("{label:8}{}", Setting::new(it))));
+    let mut lines =
+        Vec::from_iter(shown.map(|setting| format!("{label:8}{}", Setting::new(setting))));
     let more = decision.settings.len() - lines.len();
     lines.extend((more > 0).then(|| format!("{label:8}and {more} more")));
     lines.push(format!("note    {}", decision.advice));
@@ -75,20 +76,23 @@ fn decision_details(decision: &Decision) -> Vec<String> {
 
 /// Returns the heading, headline and details of each finding and further decision.
 fn entries(assessment: &Assessment) -> Vec<(&'static str, String, Vec<String>)> {
-    let findings = assessment
-        .findings
-        .iter()
-        .map(|it| (heading(it.severity), headline(it), details(it)));
-    let decisions = assessment.further_decisions().map(|it| {
-        let title = if it.is_required() {
-            heading(it.severity)
+    let findings = assessment.findings.iter().map(|finding| {
+        (
+            heading(finding.severity),
+            headline(finding),
+            details(finding),
+        )
+    });
+    let decisions = assessment.further_decisions().map(|decision| {
+        let title = if decision.is_required() {
+            heading(decision.severity)
         } else {
             BEHAVIOR
         };
-        (title, it.headline(), decision_details(it))
+        (title, decision.headline(), decision_details(decision))
     });
     let mut entries = Vec::from_iter(findings.chain(decisions));
-    entries.sort_by_key(|it| it.0 != heading(Severity::Blocking));
+    entries.sort_by_key(|entry| entry.0 != heading(Severity::Blocking));
     entries
 }
 
@@ -102,7 +106,9 @@ pub fn render_text(assessment: &Assessment, checks: &[Check]) -> String {
         }
     }
     let decisions = || assessment.decisions.iter();
-    let open = decisions().filter(|it| it.is_required()).count() as u64;
+    let open = decisions()
+        .filter(|decision| decision.is_required())
+        .count() as u64;
     match &assessment.job_file {
         Some(path) => {
             let path = shell_quoted(&path.to_string_lossy());
@@ -115,13 +121,13 @@ pub fn render_text(assessment: &Assessment, checks: &[Check]) -> String {
             };
             for check in checks
                 .iter()
-                .filter(|it| it.grade == CheckOutcome::Failed && it.name != CHECK_NAME)
+                .filter(|check| check.grade == CheckOutcome::Failed && check.name != CHECK_NAME)
             {
                 step += &format!(", fix the failed check {}", check.name);
             }
             text + &format!("\n\nWrote {path}. {step}, then run: sterna clone -f {path}")
         }
-        None if decisions().any(|it| !it.settings.is_empty()) => {
+        None if decisions().any(|decision| !decision.settings.is_empty()) => {
             text + "\n\nThe fixes and choices are job file settings; --write-job FILE.toml writes them."
         }
         None => text,

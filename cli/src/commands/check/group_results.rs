@@ -20,8 +20,8 @@ pub fn combine(group: &GroupMember, results: Vec<CheckResults>) -> CheckResults 
     }
     let checks = merge_member_lists(
         labels(group).zip(checks),
-        |it| format!("{it:?}"),
-        |it| &mut it.found,
+        |check| format!("{check:?}"),
+        |check| &mut check.found,
     );
     let assessments: Option<Vec<Assessment>> = assessments.into_iter().collect();
     (
@@ -49,21 +49,21 @@ fn summarize_passed(by_member: &mut [Vec<Check>]) {
 }
 
 fn combine_assessments(group: &GroupMember, all: Vec<Assessment>) -> Assessment {
-    let tables = all.iter().map(|it| it.tables).sum();
-    let rows = all.iter().map(|it| it.rows).sum();
+    let tables = all.iter().map(|assessment| assessment.tables).sum();
+    let rows = all.iter().map(|assessment| assessment.rows).sum();
     let (findings, mut decisions): (Vec<_>, Vec<_>) = all
         .into_iter()
-        .map(|it| (it.findings, it.decisions))
+        .map(|assessment| (assessment.findings, assessment.decisions))
         .unzip();
     require_agreement(&mut decisions);
     let mut findings = merge_member_lists(
         labels(group).zip(findings),
-        |it| format!("{it:?}"),
-        |it| &mut it.description,
+        |finding| format!("{finding:?}"),
+        |finding| &mut finding.description,
     );
     findings.sort_by_key(|finding| finding.severity);
-    let decisions = merge_member_lists(labels(group).zip(decisions), decision_key, |it| {
-        &mut it.description
+    let decisions = merge_member_lists(labels(group).zip(decisions), decision_key, |decision| {
+        &mut decision.description
     });
     Assessment {
         tables,
@@ -86,13 +86,13 @@ fn require_agreement(by_member: &mut [Vec<Decision>]) {
 }
 
 /// Ignores the descriptions, whose row counts differ among shards.
-fn decision_key(it: &Decision) -> String {
+fn decision_key(decision: &Decision) -> String {
     let key = (
-        it.code,
-        it.severity,
-        it.is_active,
-        &it.subjects,
-        &it.settings,
+        decision.code,
+        decision.severity,
+        decision.is_active,
+        &decision.subjects,
+        &decision.settings,
     );
     format!("{key:?}")
 }

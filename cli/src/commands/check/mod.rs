@@ -77,7 +77,7 @@ pub async fn run(args: CheckArgs, global: &GlobalArgs, signals: Signals) -> Resu
         OutputFormat::Table => {
             let findings = assessment
                 .as_ref()
-                .map(|it| findings_output::render_text(it, &checks));
+                .map(|assessment| findings_output::render_text(assessment, &checks));
             output::print_line(&(render_text(&checks) + &findings.unwrap_or_default()))?;
         }
     }
@@ -101,9 +101,13 @@ type CheckResults = (Vec<Check>, Option<Assessment>);
 /// Returns the URLs of the source and target. A side with several databases lists all.
 fn shown_urls((spec, group): &JobDefinition) -> [String; 2] {
     [("source", &spec.source), ("target", &spec.target)].map(|(role, endpoint)| match group {
-        Some(group) if group.endpoint_role() == Some(role) => {
-            Vec::from_iter(group.endpoints.iter().map(|(_, it)| it.url.as_str())).join(", ")
-        }
+        Some(group) if group.endpoint_role() == Some(role) => Vec::from_iter(
+            group
+                .endpoints
+                .iter()
+                .map(|(_, endpoint)| endpoint.url.as_str()),
+        )
+        .join(", "),
         _ => endpoint.url.clone(),
     })
 }

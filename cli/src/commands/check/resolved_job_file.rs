@@ -161,9 +161,9 @@ fn render_column(name: &str, rules: &[(&Line, &Table)]) -> String {
 /// Formats wrapped comments that no name or value can end.
 fn render_comments(indent: &str, comments: &[String]) -> String {
     let mut text = String::new();
-    for comment in comments.iter().filter(|it| !it.is_empty()) {
+    for comment in comments.iter().filter(|comment| !comment.is_empty()) {
         let mut line = String::new();
-        for word in comment.split(|it: char| it == ' ' || it.is_control()) {
+        for word in comment.split(|character: char| character == ' ' || character.is_control()) {
             if line.len() + word.len() > COMMENT_WIDTH && !line.is_empty() {
                 text += &format!("{indent}#{line}\n");
                 line = "  ".to_owned();
@@ -204,11 +204,11 @@ impl<'a> ResolvedJobFile<'a> {
         };
         if !path
             .extension()
-            .is_some_and(|it| it.eq_ignore_ascii_case("toml"))
+            .is_some_and(|extension| extension.eq_ignore_ascii_case("toml"))
         {
             return refuse("does not end in .toml");
         }
-        if path.metadata().is_ok_and(|it| it.len() > 0) {
+        if path.metadata().is_ok_and(|metadata| metadata.len() > 0) {
             return refuse("already exists, and may hold your changes");
         }
         html::check_writable(path)?;
@@ -228,7 +228,7 @@ impl<'a> ResolvedJobFile<'a> {
         }
         job.retain(|name, value| {
             let section = value.as_table().cloned().map(entries);
-            sections.extend(section.map(|it| (Section::Named(name.to_owned()), it)));
+            sections.extend(section.map(|entries| (Section::Named(name.to_owned()), entries)));
             !value.is_table()
         });
         sections.insert(Section::Named(String::new()), entries(job));
@@ -269,7 +269,7 @@ impl<'a> ResolvedJobFile<'a> {
 
     pub fn write(mut self, decisions: &[Decision]) -> Result<()> {
         let mut text = HEADER.to_owned();
-        for explanation in decisions.iter().filter_map(|it| self.add(it)) {
+        for explanation in decisions.iter().filter_map(|decision| self.add(decision)) {
             text += &render_comments("", &explanation);
             text.push('\n');
         }
@@ -290,7 +290,7 @@ impl<'a> ResolvedJobFile<'a> {
             entries.sort_by_key(|(_, entry)| {
                 (
                     entry.is_list,
-                    entry.lines.iter().any(|it| !it.comments.is_empty()),
+                    entry.lines.iter().any(|line| !line.comments.is_empty()),
                 )
             });
             text.extend(entries.iter().map(|(key, entry)| entry.render(key)));

@@ -340,7 +340,9 @@ async fn is_already_copied(client: &ClusterClient, wanted: &[JobSpec]) -> Result
         match find_existing_job(client, spec).await? {
             Some((job, known))
                 if job.phase == Phase::Completed
-                    && file_changes(&known, spec).iter().all(|it| it.at_any_time) =>
+                    && file_changes(&known, spec)
+                        .iter()
+                        .all(|change| change.at_any_time) =>
             {
                 completed = true
             }

@@ -366,12 +366,12 @@ pub fn status_lines(status: &JobStatus) -> Vec<String> {
     if cutover
         .reverse
         .iter()
-        .all(|it| it.closed_since_ms.is_none())
+        .all(|reverse| reverse.closed_since_ms.is_none())
     {
         lines.extend(
             status
                 .describe_failback()
-                .map(|it| format!("failback    {it}")),
+                .map(|failback| format!("failback    {failback}")),
         );
     }
     lines.extend(cdc_status::failback_problems(status));
@@ -384,14 +384,19 @@ fn render_status(status: &JobStatus, group: Option<&str>) -> String {
         lines.push("active side source: no cutover has been requested".to_owned());
     }
     let job = group.unwrap_or(&status.job);
-    lines.extend(status.cutover_wait().map(|it| format!("waiting for {it}")));
+    lines.extend(
+        status
+            .cutover_wait()
+            .map(|reason| format!("waiting for {reason}")),
+    );
     lines.extend(crate::output::stall::stall_line(status));
     lines.extend(
         status
             .next_step_after_failure()
-            .map(|it| format!("next: {it}")),
+            .map(|step| format!("next: {step}")),
     );
-    let is_settled = status.stalled.is_none() && status.cutover.iter().any(|it| it.step.is_over());
+    let is_settled =
+        status.stalled.is_none() && status.cutover.iter().any(|cutover| cutover.step.is_over());
     if status.phase == control::state::Phase::CutOver && is_settled {
         let back = match status.authority {
             Some(Side::Target) => "reverse",

@@ -88,7 +88,7 @@ fn render_text(status: &JobStatus) -> String {
     lines.extend(steps.flat_map(output::progress::steps::status_lines));
     lines.extend(cdc_status::status_lines(status, status.total_changes));
     let retained = status.retained_log(status.retained_log_bytes);
-    lines.extend(retained.map(|it| format!("retained    {it}")));
+    lines.extend(retained.map(|log| format!("retained    {log}")));
     let changes = status.table_changes;
     if !changes.is_zero() {
         lines.push(format!(
@@ -101,7 +101,7 @@ fn render_text(status: &JobStatus) -> String {
         status
             .overcommitted
             .iter()
-            .map(|it| format!("overloaded  {it}")),
+            .map(|overcommit| format!("overloaded  {overcommit}")),
     );
     lines.extend(super::cutover_and_reverse::status_lines(status));
     let stall_reason = status.stalled.as_ref().map(|stall| &stall.reason);
@@ -201,19 +201,28 @@ fn describe_phase(status: &JobStatus) -> String {
 
 /// Returns the label that replaces `streaming` while no worker reports that it applies changes.
 fn stream_problem(status: &JobStatus) -> Option<&'static str> {
-    let reverse = status.cutover.as_ref().and_then(|it| it.reverse.as_ref());
+    let reverse = status
+        .cutover
+        .as_ref()
+        .and_then(|cutover| cutover.reverse.as_ref());
     let is_reported = match (status.phase, reverse) {
         (Phase::Completed, _) => true,
         _ if status.intent != Intent::Run => return Some("stopped"),
         (_, Some(reverse)) if reverse.closed_since_ms.is_none() => reverse.lag_ms.is_some(),
         (Phase::CutOver | Phase::Failed | Phase::Cancelled, _) => return Some("stopped"),
-        _ => status.follow.iter().any(|it| it.lag_bytes.is_some()),
+        _ => status
+            .follow
+            .iter()
+            .any(|follow| follow.lag_bytes.is_some()),
     };
     (!is_reported).then_some("unknown")
 }
 
 fn render_tables(status: &JobStatus) -> String {
-    let has_changes = status.table_states.values().any(|it| it.changes.is_some());
+    let has_changes = status
+        .table_states
+        .values()
+        .any(|state| state.changes.is_some());
     let rows = status.tables.iter().map(|table| {
         let state = status.state_of(table);
         let yes = |done: bool| if done { "yes" } else { "-" }.to_owned();
@@ -225,7 +234,7 @@ fn render_tables(status: &JobStatus) -> String {
             output::format_bytes(table.bytes_copied),
             yes(table.indexed),
             yes(table.verified),
-            match state.map_or("-", |it| it.label()) {
+            match state.map_or("-", |state| state.label()) {
                 label if label == TablePhase::Streaming.name() => {
                     stream_problem(status).unwrap_or(label)
                 }
@@ -234,7 +243,7 @@ fn render_tables(status: &JobStatus) -> String {
             .to_owned(),
         ];
         if has_changes {
-            let changes = state.and_then(|it| it.format_changes());
+            let changes = state.and_then(|state| state.format_changes());
             cells.extend(changes.unwrap_or_else(|| ["unknown"; 3].map(str::to_owned)));
         }
         cells.push(
@@ -277,18 +286,25 @@ fn next_step_hint(status: &JobStatus) -> Option<String> {
         Phase::Completed if status.verify.is_some() => Some(format!("sterna verify -j {job}")),
         Phase::Completed => None,
         Phase::Failed | Phase::Cancelled => status.next_step_after_failure(),
-        _ if status.cutover.iter().any(|it| !it.step.is_over()) => {
+        _ if status.cutover.iter().any(|cutover| !cutover.step.is_over()) => {
             Some(format!("sterna cutover status -j {job}"))
         }
         _ if status.intent == Intent::Run
-            && status.members.iter().any(|it| it.phase == Phase::Cancelled) =>
+            && status
+                .members
+                .iter()
+                .any(|member| member.phase == Phase::Cancelled) =>
         {
             Some(format!(
                 "repeat the clone or apply command   or   sterna cancel -j {job}"
             ))
         }
         _ if status.intent == Intent::Pause => Some(format!("sterna resume -j {job}")),
-        _ if status.follow.iter().any(|it| it.running_resync().is_some()) => {
+        _ if status
+            .follow
+            .iter()
+            .any(|follow| follow.running_resync().is_some()) =>
+        {
             Some(format!("sterna events -j {job} -f"))
         }
         // Reloads and reverse replication are not switched themselves.

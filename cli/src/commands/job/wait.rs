@@ -54,7 +54,7 @@ pub async fn wait_for_phase(
     match global.output {
         OutputFormat::Json => output::print_json(&status)?,
         OutputFormat::Table if unverified => {
-            let status = match status.members.iter().find(|it| it.exit_code != 0) {
+            let status = match status.members.iter().find(|member| member.exit_code != 0) {
                 Some(member) => Box::pin(client.job_status(&member.job)).await?,
                 None => status,
             };
@@ -92,7 +92,7 @@ async fn poll_until_phase(
                 }
                 if phase == Phase::Cancelled
                     && let Some(blocker) = &status.waits_for
-                    && last.as_ref().is_none_or(|it| it.waits_for.is_none())
+                    && last.as_ref().is_none_or(|last| last.waits_for.is_none())
                 {
                     output::print_note(quiet, &format!("{job}: waiting for {blocker}"));
                 }
@@ -104,7 +104,9 @@ async fn poll_until_phase(
         }
         if Instant::now() >= deadline {
             let at = last.map_or("unknown".to_owned(), |status| status.phase.to_string());
-            let at = queued.map_or(format!("its phase is {at}"), |it| format!("it is {it}"));
+            let at = queued.map_or(format!("its phase is {at}"), |queued| {
+                format!("it is {queued}")
+            });
             let what = format!("job {job} has not reached phase {phase}; {at}");
             return Err(Failure::new(Code::TimedOut, what));
         }

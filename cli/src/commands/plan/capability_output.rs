@@ -20,7 +20,7 @@ pub fn describe_restrictions(plan: &Plan, spec: &JobSpec) -> Vec<String> {
     let capabilities = shown_capabilities(plan, spec);
     let describe = |has: fn(&TableCapabilities) -> bool, restriction: &str| {
         let tables = plan.tables.iter().zip(&capabilities);
-        let lacking = tables.filter(|(_, it)| !has(it));
+        let lacking = tables.filter(|(_, capabilities)| !has(capabilities));
         let names = Vec::from_iter(lacking.map(|(table, _)| table.source.full_name()));
         let names = match names.len() {
             0 => return None,
@@ -35,15 +35,15 @@ pub fn describe_restrictions(plan: &Plan, spec: &JobSpec) -> Vec<String> {
         Some(format!("{restriction}: {names}"))
     };
     let lines = [
-        describe(|it| it.stream, "synced when writes stop"),
+        describe(|table| table.stream, "synced when writes stop"),
         describe(
-            |it| it.spool,
+            |table| table.spool,
             "not spooled, so the source retains its log during the copy",
         ),
-        describe(|it| it.sync, "not synced automatically"),
-        describe(|it| it.reload, "not reloaded after a schema change"),
+        describe(|table| table.sync, "not synced automatically"),
+        describe(|table| table.reload, "not reloaded after a schema change"),
         describe(
-            |it| it.reverse_ddl,
+            |table| table.reverse_ddl,
             "schema changes not replicated after a cutover",
         ),
     ];

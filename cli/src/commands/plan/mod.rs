@@ -94,7 +94,7 @@ async fn preview_all(jobs: &[JobSpec], secrets: &Secrets, slots: u32) -> Result<
             seen.warnings.extend(
                 checks
                     .into_iter()
-                    .filter(|it| it.grade == CheckOutcome::Warning),
+                    .filter(|check| check.grade == CheckOutcome::Warning),
             );
         }
         let mut report = PlanReport::from_preview(seen, &spec, slots);

@@ -146,10 +146,9 @@ fn find_unused_accepts(plan: Option<&Plan>, spec: &JobSpec) -> Vec<String> {
             })
         })
     };
-    let idle = spec
-        .accept
-        .iter()
-        .filter(|it| (it.is_conversion() || it.is_omission()) && !is_needed(it));
+    let idle = spec.accept.iter().filter(|acceptance| {
+        (acceptance.is_conversion() || acceptance.is_omission()) && !is_needed(acceptance)
+    });
     idle.map(|accepted| {
         let noun = if accepted.is_omission() {
             "item"

@@ -59,7 +59,7 @@ pub async fn run(args: RepairArgs, global: &GlobalArgs, signals: Signals) -> Res
         return Box::pin(repair(first, secrets, &args, global, signals)).await;
     };
     let members = plans.iter().filter_map(|plan| plan.group.as_ref());
-    let names = Vec::from_iter(members.map(|it| it.job_name(it.index)));
+    let names = Vec::from_iter(members.map(|member| member.job_name(member.index)));
     for_each_member(&group.name, &names, global, async |at: usize| {
         let mut args = args.clone();
         args.state_dir = args.state_dir.map(|dir| dir.join(&names[at]));
@@ -96,7 +96,7 @@ async fn repair(
     let mut synced = None;
     if let Some(owner) = owner
         .as_mut()
-        .filter(|it| it.status.writes_tables && !args.rewrite.dry_run)
+        .filter(|owner| owner.status.writes_tables && !args.rewrite.dry_run)
     {
         owner.ensure_ready()?;
         if owner.status.can_sync
@@ -114,7 +114,7 @@ async fn repair(
             let siblings = plan
                 .group
                 .as_ref()
-                .map_or(0, |it| it.members.len() as u32 - 1);
+                .map_or(0, |group| group.members.len() as u32 - 1);
             let size = (args.workers, args.slots + siblings.div_ceil(args.workers));
             let outcome = tokio::select! {
                 outcome = Box::pin(owner.sync(&spec, &request, size, &secrets)) => outcome?,
@@ -127,9 +127,13 @@ async fn repair(
             synced = Some(outcome);
         }
     }
-    let postponed = owner.as_ref().map(|it| it.status.postponed_keys.clone());
+    let postponed = owner
+        .as_ref()
+        .map(|owner| owner.status.postponed_keys.clone());
     spec.knows_cdc_job = owner.is_some();
-    spec.streaming_job = owner.filter(Owner::is_streaming).map(|it| it.status.uid);
+    spec.streaming_job = owner
+        .filter(Owner::is_streaming)
+        .map(|owner| owner.status.uid);
     Box::pin(run_repair_job(
         &spec,
         secrets,
@@ -214,7 +218,9 @@ fn missing_key_notes(status: &JobStatus, postponed_keys: &BTreeSet<String>) -> V
     let keys = verify
         .schema
         .iter()
-        .filter(|it| it.kind != "foreign_key" || !postponed_keys.contains(&it.object))
+        .filter(|difference| {
+            difference.kind != "foreign_key" || !postponed_keys.contains(&difference.object)
+        })
         .filter_map(SchemaDifference::describe_missing_key);
     keys.map(|key| format!("{state} {key}")).collect()
 }
@@ -236,7 +242,11 @@ fn repair_spec(plan: &RepairPlan, args: &RepairArgs) -> JobSpec {
         rows_only: matches!(&plan.spec.purpose, JobPurpose::Verify(options) if options.rows_only),
         dry_run: args.rewrite.dry_run,
         only,
-        ranges: plan.ranges.iter().map(|it| it.range.clone()).collect(),
+        ranges: plan
+            .ranges
+            .iter()
+            .map(|planned| planned.range.clone())
+            .collect(),
     };
     JobSpec {
         purpose: JobPurpose::Repair(options),
@@ -256,7 +266,7 @@ fn resolve_passwords(plans: &[RepairPlan]) -> Result<Secrets> {
     let mut secrets = Secrets::default();
     for end in plans
         .iter()
-        .flat_map(|it| [&it.spec.source, &it.spec.target])
+        .flat_map(|plan| [&plan.spec.source, &plan.spec.target])
     {
         let Some(SecretRef::Session(role)) = &end.password else {
             continue;

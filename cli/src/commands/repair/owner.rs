@@ -64,14 +64,14 @@ pub async fn find(repair: &JobSpec, verified: &str, global: GlobalArgs) -> Resul
             Err(failure) => return Err(failure),
         }
     }
-    owners.sort_by_key(|it| {
+    owners.sort_by_key(|owner| {
         (
-            it.status.writes_tables,
-            is_verified(it),
-            it.status.uid.0.clone(),
+            owner.status.writes_tables,
+            is_verified(owner),
+            owner.status.uid.0.clone(),
         )
     });
-    owners.dedup_by_key(|it| it.status.uid.clone());
+    owners.dedup_by_key(|owner| owner.status.uid.clone());
     match owners.as_slice() {
         [.., other, last] if other.status.writes_tables && !is_verified(last) => {
             let what = format!(
@@ -84,7 +84,7 @@ pub async fn find(repair: &JobSpec, verified: &str, global: GlobalArgs) -> Resul
         // A job that has ended says nothing about its successors on other clusters.
         _ => Ok(owners
             .pop()
-            .filter(|it| !matches!(it.status.phase, Phase::Completed | Phase::Cancelled))),
+            .filter(|owner| !matches!(owner.status.phase, Phase::Completed | Phase::Cancelled))),
     }
 }
 
@@ -217,7 +217,7 @@ impl Owner {
                     .push_str("; the job has accepted the repair, and may have changed rows");
                 failure.fix("start the job again if it has stopped; it then finishes the repair")
             })?;
-            let Some(status) = found.into_iter().find(|it| it.uid == uid) else {
+            let Some(status) = found.into_iter().find(|status| status.uid == uid) else {
                 let what = format!(
                     "job {} no longer replicates to this target",
                     self.status.job

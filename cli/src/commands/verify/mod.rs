@@ -212,7 +212,7 @@ impl Reporter<'_> {
                 .spec
                 .group
                 .iter()
-                .all(|it| it.index + 1 == it.members.len());
+                .all(|group| group.index + 1 == group.members.len());
         if !is_last || self.unmatched.is_empty() {
             return Ok(());
         }

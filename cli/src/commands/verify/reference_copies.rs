@@ -24,7 +24,7 @@ pub(super) async fn derive_specs(
             break;
         };
         let shard = Box::pin(client.spec(member)).await?;
-        if !shard.fills_shard() || status.authority.is_some_and(|it| it.is_source()) {
+        if !shard.fills_shard() || status.authority.is_some_and(|side| side.is_source()) {
             break;
         }
         let Some((first, first_stream)) = &primary else {
@@ -46,8 +46,8 @@ pub(super) async fn derive_specs(
         let chosen = first_stream
             .tables
             .iter()
-            .filter(|it| spec.chooses(&it.name));
-        let mut include = Vec::from_iter(chosen.map(|it| exact_pattern(&it.name)));
+            .filter(|table| spec.chooses(&table.name));
+        let mut include = Vec::from_iter(chosen.map(|table| exact_pattern(&table.name)));
         include.retain(|pattern| !replicated.contains(pattern));
         if !include.is_empty() {
             let mut options = verify_options(args);

@@ -141,8 +141,9 @@ impl ProgressDisplay {
         let waiting = status
             .follow
             .as_ref()
-            .filter(|it| matches!(it.stage, FollowStage::Secured | FollowStage::Standing));
-        let spool = waiting.and_then(|it| Some(format!("warning: {}", it.warning.as_ref()?)));
+            .filter(|follow| matches!(follow.stage, FollowStage::Secured | FollowStage::Standing));
+        let spool =
+            waiting.and_then(|follow| Some(format!("warning: {}", follow.warning.as_ref()?)));
         let hazards = std::mem::take(&mut status.hazards);
         for note in hazards.iter().chain(&spool) {
             if self.printed_hazards.insert(note.clone()) {

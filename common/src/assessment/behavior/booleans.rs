@@ -16,19 +16,19 @@ use crate::spec::job::JobSpec;
 pub(super) fn numbers(spec: &JobSpec, plan: &Plan, scanned: &Scanned) -> Option<Decision> {
     let (to, columns) = candidates(spec, plan)?;
     let linked = foreign_key_columns(plan);
-    let (fit, mut others): (Vec<_>, Vec<_>) = columns.into_iter().partition(|it| {
-        matches!(it.source.canonical, T::Int { .. } | T::Bit { .. })
+    let (fit, mut others): (Vec<_>, Vec<_>) = columns.into_iter().partition(|column| {
+        matches!(column.source.canonical, T::Int { .. } | T::Bit { .. })
 // Only other values make inspection overrule a boolean type.
-&& parse_canonical_type(plan.source.engine, &it.source.native_type) != Some(T::Bool)
-            && holds_booleans(it, scanned)
-            && !linked.contains(&(it.table.source.name.as_str(), it.source.name.as_str()))
+&& parse_canonical_type(plan.source.engine, &column.source.native_type) != Some(T::Bool)
+            && holds_booleans(column, scanned)
+            && !linked.contains(&(column.table.source.name.as_str(), column.source.name.as_str()))
     });
     if fit.is_empty() && !plan.source.engine.facts().takes_any_value {
         // Without stated types, the job would advise an assessment again.
-        others.retain(|it| !is_unopposed(scanned, it.table, &it.source.name));
+        others.retain(|column| !is_unopposed(scanned, column.table, &column.source.name));
         let settings = others
             .iter()
-            .map(|it| cast(it, &it.target.native_type))
+            .map(|column| cast(column, &column.target.native_type))
             .collect();
         let decision = Decision::new(
             "boolean",
@@ -37,8 +37,11 @@ pub(super) fn numbers(spec: &JobSpec, plan: &Plan, scanned: &Scanned) -> Option<
         )?;
         return Some(decision.with_fix(settings, "they keep their type"));
     }
-    let types = BTreeSet::from_iter(fit.iter().map(|it| it.source.native_type.to_lowercase()));
-    others.retain(|it| types.contains(&it.source.native_type.to_lowercase()));
+    let types = BTreeSet::from_iter(
+        fit.iter()
+            .map(|column| column.source.native_type.to_lowercase()),
+    );
+    others.retain(|column| types.contains(&column.source.native_type.to_lowercase()));
     let mut advice = format!(
         "they become {to}; remove this if the application's SQL compares them with 0 and 1, or if it may \
          store other numbers, which stop CDC"
@@ -49,9 +52,11 @@ pub(super) fn numbers(spec: &JobSpec, plan: &Plan, scanned: &Scanned) -> Option<
     }
     // The type of a dynamically typed exception may still depend on its findings.
     let settings = if plan.source.engine.facts().takes_any_value && !others.is_empty() {
-        fit.iter().map(|it| cast(it, &to)).collect()
+        fit.iter().map(|column| cast(column, &to)).collect()
     } else {
-        let exceptions = others.iter().map(|it| cast(it, &it.target.native_type));
+        let exceptions = others
+            .iter()
+            .map(|column| cast(column, &column.target.native_type));
         casts_by_type(&fit, &to)
             .into_iter()
             .chain(exceptions)
@@ -69,28 +74,39 @@ pub(super) fn numbers(spec: &JobSpec, plan: &Plan, scanned: &Scanned) -> Option<
 /// Decides for booleans that are stored as words, such as `t` and `f`.
 pub(super) fn words(spec: &JobSpec, plan: &Plan, scanned: &Scanned) -> Option<Decision> {
     let (to, mut columns) = candidates(spec, plan)?;
-    columns
-        .retain(|it| matches!(it.source.canonical, T::Text { .. }) && holds_booleans(it, scanned));
+    columns.retain(|column| {
+        matches!(column.source.canonical, T::Text { .. }) && holds_booleans(column, scanned)
+    });
     let names = columns.iter().map(ColumnPair::name).collect();
     let decision = Decision::new(
         "boolean-words",
         names,
         "booleans that are stored as words become text",
     )?;
-    let settings = columns.iter().map(|it| cast(it, &to)).collect();
+    let settings = columns.iter().map(|column| cast(column, &to)).collect();
     Some(decision.with_fix(settings, format!("they become {to}")))
 }
 
 /// Returns the target's boolean type if it is distinct from numbers, and the columns that could get it.
 fn candidates<'a>(spec: &JobSpec, plan: &'a Plan) -> Option<(String, Vec<ColumnPair<'a>>)> {
     let engine = plan.target.engine;
-    let to = boolean_type(engine).filter(|it| parse_canonical_type(engine, it) == Some(T::Bool))?;
+    let to =
+        boolean_type(engine).filter(|name| parse_canonical_type(engine, name) == Some(T::Bool))?;
     if !spec.makes_tables() || engine == plan.source.engine || engine.facts().takes_any_value {
         return None;
     }
-    let columns = plan.tables.iter().flat_map(|it| lost_booleans(plan, it));
-    let columns = columns.filter(|it| {
-        find_source_cast(spec, it.table.rule.as_ref(), &it.source.name, it.source).is_none()
+    let columns = plan
+        .tables
+        .iter()
+        .flat_map(|table| lost_booleans(plan, table));
+    let columns = columns.filter(|column| {
+        find_source_cast(
+            spec,
+            column.table.rule.as_ref(),
+            &column.source.name,
+            column.source,
+        )
+        .is_none()
     });
     Some((to, columns.collect()))
 }
@@ -98,19 +114,19 @@ fn candidates<'a>(spec: &JobSpec, plan: &'a Plan) -> Option<(String, Vec<ColumnP
 /// Returns whether neither the rows, the server nor the job give the column another value.
 fn holds_booleans(column: &ColumnPair<'_>, scanned: &Scanned) -> bool {
     let ColumnPair { table, source, .. } = *column;
-    let rule = table.rule.as_ref().and_then(|it| it.of(&source.name));
+    let rule = table.rule.as_ref().and_then(|rule| rule.of(&source.name));
     let has_other_default = matches!(&source.default, Some(ColumnDefault::Literal(text)) if !boolean_test(source)(text.as_bytes()));
     is_unopposed(scanned, table, &source.name)
         && !has_other_default
         && !source.auto_increment
         && source.generated.is_none()
-        && rule.is_none_or(|it| !it.changes_values() && it.stored_as.is_none())
+        && rule.is_none_or(|rule| !rule.changes_values() && rule.stored_as.is_none())
 }
 
 /// Returns the tables and columns at both ends of all foreign keys, whose types must match.
 fn foreign_key_columns(plan: &Plan) -> BTreeSet<(&str, &str)> {
     let mut columns = BTreeSet::new();
-    for table in plan.tables.iter().map(|it| &it.source) {
+    for table in plan.tables.iter().map(|table| &table.source) {
         for key in &table.foreign_keys {
             for (own, other) in key.columns.iter().zip(&key.references_columns) {
                 columns.insert((table.name.as_str(), own.as_str()));

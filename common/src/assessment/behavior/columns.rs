@@ -42,15 +42,15 @@ impl<'a> ColumnPair<'a> {
         self.table
             .columns
             .iter()
-            .find(|it| it.column == self.target.name)
+            .find(|verdict| verdict.column == self.target.name)
     }
 }
 
 /// Returns the names of the columns that satisfy `applies`.
 pub(crate) fn column_names(plan: &Plan, applies: impl Fn(&ColumnPair<'_>) -> bool) -> Vec<String> {
     ColumnPair::in_plan(plan)
-        .filter(|it| applies(it))
-        .map(|it| it.name())
+        .filter(|column| applies(column))
+        .map(|column| column.name())
         .collect()
 }
 
@@ -58,7 +58,7 @@ pub(crate) fn column_names(plan: &Plan, applies: impl Fn(&ColumnPair<'_>) -> boo
 pub(crate) fn casts_by_type(columns: &[ColumnPair<'_>], to: &str) -> Vec<JobSetting> {
     let types = columns
         .iter()
-        .map(|it| escape(&it.source.native_type.to_lowercase()));
+        .map(|column| escape(&column.source.native_type.to_lowercase()));
     let cast = |from| JobSetting::Cast {
         from,
         to: to.to_owned(),

@@ -54,25 +54,29 @@ fn definitions_with_caveats(spec: &JobSpec, plan: &Plan) -> Vec<String> {
         let has_caveats = |sql: &str, purpose: Purpose| {
             let translated =
                 translator.zoned_expression(sql, purpose, (rows, &table.target), &zones);
-            translated.is_ok_and(|it| !it.caveats.is_empty())
+            translated.is_ok_and(|translation| !translation.caveats.is_empty())
         };
         let checks = rows
             .checks
             .iter()
-            .filter(|it| has_caveats(&it.expression, Purpose::Check));
-        titles.extend(checks.map(|it| format!("CHECK ({}) on {name}", it.expression)));
+            .filter(|check| has_caveats(&check.expression, Purpose::Check));
+        titles.extend(checks.map(|check| format!("CHECK ({}) on {name}", check.expression)));
         for (position, column) in rows.columns.iter().enumerate() {
             if column
                 .generated
                 .iter()
-                .any(|it| has_caveats(&it.expression, Purpose::Generated(position)))
+                .any(|generated| has_caveats(&generated.expression, Purpose::Generated(position)))
             {
                 titles.push(format!("generated column {name}.{}", column.name));
             }
         }
     }
     for step in port_objects(plan, spec).steps {
-        if step.comparison.iter().any(|it| !it.caveats.is_empty()) {
+        if step
+            .comparison
+            .iter()
+            .any(|comparison| !comparison.caveats.is_empty())
+        {
             titles.push(step.object.source.title());
         }
     }
@@ -81,7 +85,9 @@ fn definitions_with_caveats(spec: &JobSpec, plan: &Plan) -> Vec<String> {
 
 /// Returns what remains different in `plan`, which has all active settings.
 pub(crate) fn remaining_differences(spec: &JobSpec, plan: &Plan) -> Vec<Decision> {
-    let generated = column_names(plan, |it| it.verdict().is_some_and(|it| it.generated));
+    let generated = column_names(plan, |column| {
+        column.verdict().is_some_and(|verdict| verdict.generated)
+    });
     let mut obstacles = failback_obstacles(spec, plan);
     // Only a job knows which rows of a shared table it claims.
     if obstacles.is_empty()
@@ -137,7 +143,7 @@ fn reverse_rounding(spec: &JobSpec, plan: &Plan) -> Option<Decision> {
         names.extend(
             time_zone(spec, plan, &ServerZones::default())
                 .into_iter()
-                .flat_map(|it| it.subjects),
+                .flat_map(|decision| decision.subjects),
         );
     }
     let description =
@@ -164,8 +170,8 @@ fn replica_identity(spec: &JobSpec, plan: &Plan) -> Option<Decision> {
     let keyless = plan
         .tables
         .iter()
-        .filter(|it| it.target.primary_key.is_empty());
-    let names = keyless.map(|it| it.source.full_name()).collect();
+        .filter(|table| table.target.primary_key.is_empty());
+    let names = keyless.map(|table| table.source.full_name()).collect();
     let description = "failback needs a replica identity for target tables without a primary key";
     let decision = Decision::new("replica-identity", names, description)?;
     Some(decision.with_fix(

@@ -18,7 +18,7 @@ pub(crate) type Scanned = BTreeMap<String, TableVerdict>;
 /// Returns whether the scan found no value against another type for a source column.
 pub(crate) fn is_unopposed(scanned: &Scanned, table: &TablePlan, column: &str) -> bool {
     let found = scanned.get(&table.source.full_name());
-    found.is_none_or(|it| it.problems.iter().all(|it| it.column != column))
+    found.is_none_or(|scan| scan.problems.iter().all(|found| found.column != column))
 }
 
 /// Returns the key columns in which the scan found a value that only the source equates with others.
@@ -54,15 +54,19 @@ pub(crate) fn boolean_type(engine: Engine) -> Option<String> {
 
 /// Returns the columns that the source declares as booleans, and that get another type.
 pub(crate) fn lost_booleans<'a>(plan: &Plan, table: &'a TablePlan) -> Vec<ColumnPair<'a>> {
-    let names = Vec::from_iter(Engine::ALL.iter().filter_map(|it| boolean_type(*it)));
+    let names = Vec::from_iter(
+        Engine::ALL
+            .iter()
+            .filter_map(|engine| boolean_type(*engine)),
+    );
     let is_declared = |column: &Column| {
         let native = column.native_type.to_lowercase();
         column.canonical == T::Bit { width: 1 }
-            || names.iter().any(|it| native.starts_with(it.as_str()))
+            || names.iter().any(|name| native.starts_with(name.as_str()))
             || parse_canonical_type(plan.source.engine, &native) == Some(T::Bool)
     };
     ColumnPair::in_table(table)
-        .filter(|it| it.target.canonical != T::Bool && is_declared(it.source))
+        .filter(|column| column.target.canonical != T::Bool && is_declared(column.source))
         .collect()
 }
 
@@ -87,7 +91,10 @@ impl Evidence {
     pub(crate) fn new(plan: &Plan, table: &TablePlan) -> Evidence {
         let mut watched = Vec::new();
         let mut watch = |name: &str, test: ValueTest| {
-            let index = table.source.copied_columns().position(|it| it.name == name);
+            let index = table
+                .source
+                .copied_columns()
+                .position(|column| column.name == name);
             watched.extend(index.map(|index| (index, name.to_owned(), test)));
         };
         for column in lost_booleans(plan, table) {

@@ -20,7 +20,7 @@ use crate::spec::job::JobSpec;
 /// Returns the differences that a job setting could remove, as far as the schemas show them.
 pub fn find_open_decisions(spec: &JobSpec, plan: &Plan) -> Vec<Decision> {
     let mut decisions = column_decisions(spec, plan, &Scanned::new(), None);
-    decisions.retain(|it| !it.settings.is_empty());
+    decisions.retain(|decision| !decision.settings.is_empty());
     decisions
 }
 

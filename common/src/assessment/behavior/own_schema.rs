@@ -66,11 +66,12 @@ pub(crate) fn advise(spec: &JobSpec, plan: &Plan) -> Option<Decision> {
     if !spec.makes_tables() || plan.source.engine == plan.target.engine {
         return None;
     }
-    let tables = plan.tables.iter().map(|it| &it.source);
+    let tables = plan.tables.iter().map(|table| &table.source);
     // Alone, this name is too common to advise excluding the table.
-    let history = tables
-        .filter(|it| is_schema_history(it) || (it.name == "version" && it.columns.len() <= 2));
-    let mut subjects = Vec::from_iter(history.map(|it| it.full_name()));
+    let history = tables.filter(|table| {
+        is_schema_history(table) || (table.name == "version" && table.columns.len() <= 2)
+    });
+    let mut subjects = Vec::from_iter(history.map(|table| table.full_name()));
     let mut reasons = Vec::new();
     let mut note = |reason: &str, names: &[String]| {
         if !names.is_empty() {
@@ -88,18 +89,18 @@ pub(crate) fn advise(spec: &JobSpec, plan: &Plan) -> Option<Decision> {
         );
         note(
             "possible UUIDs stay text",
-            &column_names(plan, |it| {
+            &column_names(plan, |column| {
                 matches!(
-                    it.source.canonical,
+                    column.source.canonical,
                     T::Text {
                         max_chars: Some(32 | 36)
                     }
-                ) && it.target.canonical != T::Uuid
+                ) && column.target.canonical != T::Uuid
             }),
         );
         note(
             "JSON may need another type",
-            &column_names(plan, |it| it.source.canonical == T::Json),
+            &column_names(plan, |column| column.source.canonical == T::Json),
         );
         reasons.insert(0, "the application manages its schema, and may expect other types and tables on this engine".to_owned());
     }
@@ -119,16 +120,17 @@ fn missing_code(plan: &Plan) -> Vec<String> {
     let inventory = plan.inventory();
     let items = inventory
         .omitted()
-        .filter(|it| KINDS.contains(&it.kind.as_str()));
-    let mut titles = Vec::from_iter(items.map(|it| it.title()));
+        .filter(|item| KINDS.contains(&item.kind.as_str()));
+    let mut titles = Vec::from_iter(items.map(|item| item.title()));
     let dialect = plan.source.engine.dialect();
     for table in &plan.tables {
-        let indexes = table.source.indexes.iter().filter(|it| {
-            it.native
+        let indexes = table.source.indexes.iter().filter(|index| {
+            index
+                .native
                 .as_deref()
-                .is_some_and(|it| dialect.is_special_index(it))
+                .is_some_and(|native| dialect.is_special_index(native))
         });
-        titles.extend(indexes.map(|it| format!("index {}", it.name)));
+        titles.extend(indexes.map(|index| format!("index {}", index.name)));
     }
     titles
 }
@@ -145,17 +147,21 @@ pub(crate) fn search_indexes(
     }
     let is_index = |table: &&TablePlan| {
         let is_virtual = from.facts().is_file && from.dialect().log_gap(&table.source).is_some();
-        let has_vectors = ColumnPair::in_table(table).any(|it| {
-            it.target.generated.is_none() && to.dialect().values().is_search_vector(it.target)
+        let has_vectors = ColumnPair::in_table(table).any(|column| {
+            column.target.generated.is_none()
+                && to.dialect().values().is_search_vector(column.target)
         });
-        let mut keys = plan.tables.iter().flat_map(|it| &it.source.foreign_keys);
-        (is_virtual || has_vectors) && keys.all(|it| it.references_table != table.source.name)
+        let mut keys = plan
+            .tables
+            .iter()
+            .flat_map(|table| &table.source.foreign_keys);
+        (is_virtual || has_vectors) && keys.all(|key| key.references_table != table.source.name)
     };
     let names = Vec::from_iter(
         plan.tables
             .iter()
             .filter(is_index)
-            .map(|it| it.source.full_name()),
+            .map(|table| table.source.full_name()),
     );
     let settings = Vec::from_iter(names.iter().map(|table| JobSetting::Resolution {
         table: table.clone(),
@@ -169,7 +175,7 @@ pub(crate) fn search_indexes(
     )?;
     if findings
         .iter()
-        .any(|it| it.needs_decision() && decision.subjects.contains(&it.table))
+        .any(|finding| finding.needs_decision() && decision.subjects.contains(&finding.table))
     {
         decision.severity = Severity::Blocking;
     }

@@ -148,7 +148,7 @@ pub(super) fn time_zone(spec: &JobSpec, plan: &Plan, zones: &ServerZones) -> Opt
         }
     }
     let source_zone = zones.source.as_deref();
-    let guess = source_zone.filter(|it| parse_server_zone(it).is_some());
+    let guess = source_zone.filter(|zone| parse_server_zone(zone).is_some());
     let mut advice = "the zone is a guess: state the one in which the application writes, such as \
         Europe/Berlin (Django and Rails write UTC by default), and assess again to find times that \
         the zone skips"
@@ -184,8 +184,8 @@ fn parse_server_zone(name: &str) -> Option<Zone> {
 pub(super) fn session_time_zone(plan: &Plan, zones: &ServerZones) -> Option<Decision> {
     let differs = plan.source.engine != plan.target.engine && zones.differ();
     let zone = zones.source.as_deref().filter(|_| differs)?;
-    let names = column_names(plan, |it| {
-        matches!(it.source.canonical, CanonicalType::Timestamp { .. })
+    let names = column_names(plan, |column| {
+        matches!(column.source.canonical, CanonicalType::Timestamp { .. })
     });
     let description = format!("the source server displays these times in the zone {zone}");
     let advice = "make sure that the application's sessions have the same time zone on the target";

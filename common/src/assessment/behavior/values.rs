@@ -37,13 +37,15 @@ pub(crate) fn letter_case(plan: &Plan) -> Option<Decision> {
 
 /// Decides for single-precision numbers that the target stores in double precision.
 pub(crate) fn float_digits(plan: &Plan) -> Option<Decision> {
-    let columns = Vec::from_iter(ColumnPair::in_plan(plan).filter(|it| {
-        it.source.canonical == T::Float32
+    let columns = Vec::from_iter(ColumnPair::in_plan(plan).filter(|column| {
+        column.source.canonical == T::Float32
             && matches!(
-                it.target.canonical,
+                column.target.canonical,
                 T::Float64 | T::Decimal { .. } | T::Numeric
             )
-            && it.verdict().is_some_and(|it| !it.is_converted())
+            && column
+                .verdict()
+                .is_some_and(|verdict| !verdict.is_converted())
     }));
     let names = columns.iter().map(ColumnPair::name).collect();
     let decision = Decision::new(
@@ -65,8 +67,8 @@ pub(super) fn precision(plan: &Plan) -> Option<Decision> {
         T::Int { .. } => Some(0),
         _ => None,
     };
-    let names = column_names(plan, |it| {
-        let (from, to) = (&it.source.canonical, &it.target.canonical);
+    let names = column_names(plan, |column| {
+        let (from, to) = (&column.source.canonical, &column.target.canonical);
         let has_fewer = digits(from)
             .zip(digits(to))
             .is_some_and(|(from, to)| to < from);
@@ -82,10 +84,16 @@ pub(crate) fn json_type(spec: &JobSpec, plan: &Plan) -> Option<Decision> {
     let values = plan.target.engine.dialect().values();
     let is_translated = spec.makes_tables() && plan.source.engine != plan.target.engine;
     let to = values.decoded_json_cast().filter(|_| is_translated)?;
-    let names = column_names(plan, |it| {
-        it.source.canonical == T::Json
-            && values.special_type(it.target) != Some(SpecialType::DecodedJson)
-            && find_source_cast(spec, it.table.rule.as_ref(), &it.source.name, it.source).is_none()
+    let names = column_names(plan, |column| {
+        column.source.canonical == T::Json
+            && values.special_type(column.target) != Some(SpecialType::DecodedJson)
+            && find_source_cast(
+                spec,
+                column.table.rule.as_ref(),
+                &column.source.name,
+                column.source,
+            )
+            .is_none()
     });
     let decision = Decision::new(
         "json-type",
@@ -104,11 +112,13 @@ pub(crate) fn json_type(spec: &JobSpec, plan: &Plan) -> Option<Decision> {
 
 /// Names the columns that ignore case only on the target.
 pub(crate) fn added_case_folding(plan: &Plan) -> Option<Decision> {
-    let [from, to] = [&plan.source, &plan.target].map(|it| it.engine.dialect());
-    let names = column_names(plan, |it| {
-        is_text(it)
-            && to.folds_case(it.target)
-            && from.case_folding(&it.table.source, it.source).is_none()
+    let [from, to] = [&plan.source, &plan.target].map(|side| side.engine.dialect());
+    let names = column_names(plan, |column| {
+        is_text(column)
+            && to.folds_case(column.target)
+            && from
+                .case_folding(&column.table.source, column.source)
+                .is_none()
     });
     let decision = Decision::new(
         "case-sensitive",
@@ -125,8 +135,8 @@ pub(crate) fn added_case_folding(plan: &Plan) -> Option<Decision> {
 pub(crate) fn like_patterns(plan: &Plan) -> Option<Decision> {
     let (from, to) = (plan.source.engine, plan.target.engine);
     let differs = from != to && from.facts().takes_any_value;
-    let names = column_names(plan, |it| {
-        differs && is_text(it) && !to.dialect().folds_case(it.target)
+    let names = column_names(plan, |column| {
+        differs && is_text(column) && !to.dialect().folds_case(column.target)
     });
     let decision = Decision::new("like-case", names, "LIKE ignores case only on the source")?;
     Some(decision.with_choice(Vec::new(), "unless the application adapts its searches to the engine, cast the searched columns to a case-insensitive type"))
@@ -135,7 +145,7 @@ pub(crate) fn like_patterns(plan: &Plan) -> Option<Decision> {
 fn is_text(column: &ColumnPair<'_>) -> bool {
     [column.source, column.target]
         .iter()
-        .all(|it| matches!(it.canonical, T::Text { .. }))
+        .all(|column| matches!(column.canonical, T::Text { .. }))
 }
 
 /// Names the columns for which a dynamically typed source's values have overruled the declared type.

@@ -34,7 +34,7 @@ impl JobSpec {
 impl TablePlan {
     /// Returns whether an accepted rounding can make distinct values of a column of the rows equal.
     pub fn rounds_column(&self, name: &str) -> bool {
-        mapped_columns(self).any(|it| it.row.name == name && it.is_rounded())
+        mapped_columns(self).any(|column| column.row.name == name && column.is_rounded())
     }
 }
 
@@ -45,24 +45,26 @@ pub(super) fn reverse_acceptances(
     plan: &Plan,
     tables: &[&TablePlan],
 ) -> Vec<LossAcceptance> {
-    let is_carried = |it: &LossAcceptance| it.loss == Loss::NumberRange && !it.is_implied();
-    let carried = Vec::from_iter(spec.accept.iter().filter_map(|it| {
-        match it.pattern_for(Accepted::ReverseRounding) {
+    let is_carried = |acceptance: &LossAcceptance| {
+        acceptance.loss == Loss::NumberRange && !acceptance.is_implied()
+    };
+    let carried = Vec::from_iter(spec.accept.iter().filter_map(|acceptance| {
+        match acceptance.pattern_for(Accepted::ReverseRounding) {
             Some(pattern) => Some(LossAcceptance::conversion(
                 Loss::NumberRange,
                 pattern.to_owned(),
             )),
-            None => is_carried(it).then(|| it.clone()),
+            None => is_carried(acceptance).then(|| acceptance.clone()),
         }
     }));
     let generated = spec
         .accept
         .iter()
-        .filter(|it| it.loss == Accepted::GeneratedValues);
+        .filter(|acceptance| acceptance.loss == Accepted::GeneratedValues);
     let mut accepted = Vec::from_iter(generated.cloned());
     accepted.extend((!carried.is_empty()).then(LossAcceptance::reverse_marker));
     let default = naming::default_schema(&spec.source);
-    let named = Vec::from_iter(carried.iter().filter(|it| it.column != "*"));
+    let named = Vec::from_iter(carried.iter().filter(|acceptance| acceptance.column != "*"));
     for table in tables.iter().filter(|_| !named.is_empty()) {
         let (source, stored) = (&table.source, stored_target_table(table, plan).full_name());
         let schema = source.schema.as_ref().or(default.as_ref());
@@ -70,7 +72,7 @@ pub(super) fn reverse_acceptances(
         for (name, target) in column_pairs(table) {
             for acceptance in &named {
                 let (loss, mut names) = (Loss::NumberRange, qualified.iter().chain([&source.name]));
-                if names.any(|it| acceptance.covers(loss, it, name))
+                if names.any(|table| acceptance.covers(loss, table, name))
                     && !acceptance.covers(loss, &stored, &target.name)
                 {
                     let column = escape(&format!("{stored}.{}", target.name));
@@ -88,9 +90,11 @@ pub(super) fn reverse_acceptances(
 pub fn rounded_in_reverse(spec: &JobSpec, plan: &Plan) -> Vec<String> {
     let reverse = converts_rows(plan).then(|| predict_reverse_plan(spec, plan).ok());
     let mut names = Vec::new();
-    for table in reverse.iter().flatten().flat_map(|it| &it.tables) {
+    for table in reverse.iter().flatten().flat_map(|plan| &plan.tables) {
         let columns = mapped_columns(table).filter(MappedColumn::needs_rounding);
-        names.extend(columns.map(|it| format!("{}.{}", table.target.full_name(), it.target.name)));
+        names.extend(
+            columns.map(|column| format!("{}.{}", table.target.full_name(), column.target.name)),
+        );
     }
     names
 }
@@ -104,7 +108,8 @@ fn may_round_values(table: &TablePlan) -> bool {
 /// with the members of a set in another order.
 pub fn may_change_values(table: &TablePlan) -> bool {
     let is_set = |column: &Column| matches!(column.canonical, CanonicalType::Set { .. });
-    mapped_columns(table).any(|it| it.is_rounded() || (is_set(it.target) && !is_set(it.row)))
+    mapped_columns(table)
+        .any(|column| column.is_rounded() || (is_set(column.target) && !is_set(column.row)))
 }
 
 /// Returns whether the table can have values whose rounding the job does not accept.
@@ -198,8 +203,8 @@ impl MappedColumn<'_> {
             || scales.is_none_or(|(from, to)| from > to);
         let mut losses = self.verdict.losses.iter();
         losses
-            .find(|it| has_digits && it.loss == Loss::NumberRange)
-            .map(|it| it.accepted)
+            .find(|possible| has_digits && possible.loss == Loss::NumberRange)
+            .map(|possible| possible.accepted)
     }
 
     fn is_rounded(&self) -> bool {

@@ -93,7 +93,7 @@ pub(crate) fn failback_obstacles(spec: &JobSpec, plan: &Plan) -> Vec<String> {
         .strategy
         .group
         .as_ref()
-        .filter(|it| it.shared_side().is_some())
+        .filter(|group| group.shared_side().is_some())
     {
         if !group.has_shards() {
             obstacles.push("no shard key assigns the merged rows to their sources".to_owned());
@@ -268,7 +268,11 @@ pub fn replication_job_spec(
 pub fn replicate_ddl(stream: &mut JobSpec, main: &JobSpec) {
     stream.include.clone_from(&main.include);
     stream.exclude.clone_from(&main.exclude);
-    if stream.reverse.iter().any(|it| it.feeds.is_source()) {
+    if stream
+        .reverse
+        .iter()
+        .any(|reverse| reverse.feeds.is_source())
+    {
         stream.cutover.stop = main.cutover.stop.clone();
         if !main.include.is_empty() {
             let renamed = stream.rules.iter().map(|rule| exact_pattern(&rule.table));
@@ -317,12 +321,21 @@ fn restrict_spec(stream: &mut JobSpec, plan: &Plan, tables: &[&TablePlan]) {
 /// Replaces job-wide casts by rules for the converted `tables`, which exempts these from mirroring.
 /// The other tables, and columns that are added to them, have the same types on both sides.
 fn confine_casts(stream: &mut JobSpec, tables: &[&TablePlan]) {
-    for table in tables.iter().filter(|it| it.form == CellForm::Canonical) {
+    for table in tables
+        .iter()
+        .filter(|table| table.form == CellForm::Canonical)
+    {
         let casts = Vec::from_iter(table.source.copied_columns().filter_map(|column| {
             let type_name = find_source_cast(stream, table.rule.as_ref(), &column.name, column);
             let target = table.target_column(&column.name)?;
-            let verdict = table.columns.iter().find(|it| it.column == target.name);
-            let cast = Cast::new(type_name, verdict.and_then(|it| it.converter()?.clause()));
+            let verdict = table
+                .columns
+                .iter()
+                .find(|verdict| verdict.column == target.name);
+            let cast = Cast::new(
+                type_name,
+                verdict.and_then(|verdict| verdict.converter()?.clause()),
+            );
             (cast != Cast::default()).then(|| (&column.name, cast.to_string()))
         }));
         let rule = stream.rule_mut(&table.source.full_name());
@@ -381,10 +394,10 @@ impl ReverseClauses {
                 };
                 let is_zoned =
                     needs_time_zone((plan.source.engine, source), (plan.target.engine, target));
-                let clause = verdict.converter().and_then(|it| it.clause());
+                let clause = verdict.converter().and_then(|converter| converter.clause());
                 let clause = clause.or_else(|| is_zoned.then(|| CastClause::TimeZone(Zone::utc())));
-                let is_default = |it: &CastClause| matches!(it, CastClause::TimeZone(zone) if *zone == default || (zone.is_utc() && default.is_utc()));
-                if let Some(clause) = clause.filter(|it| !is_default(it)) {
+                let is_default = |clause: &CastClause| matches!(clause, CastClause::TimeZone(zone) if *zone == default || (zone.is_utc() && default.is_utc()));
+                if let Some(clause) = clause.filter(|clause| !is_default(clause)) {
                     columns.push((
                         stored_target_table(table, plan).full_name(),
                         target.name.clone(),
@@ -441,16 +454,16 @@ fn inverse_rule(table: &TablePlan, plan: &Plan) -> Option<TableRule> {
         let verdict = table.columns.get(index);
         let drop = verdict.is_some_and(|verdict| verdict.generated);
         let rename = (name != target.name && !drop).then(|| name.to_owned());
-        let is_converted = !drop && verdict.is_some_and(|it| it.conversion.is_some());
+        let is_converted = !drop && verdict.is_some_and(|verdict| verdict.conversion.is_some());
         let source = table.source.column(name).filter(|_| is_converted);
         let stored_as = source
-            .and_then(|it| it.stored_as)
+            .and_then(|column| column.stored_as)
             .filter(|form| form.is_temporal());
         // The declared types of a dynamically typed source do not select the inverse conversion.
         let engine = plan.source.engine;
         let cast = source
             .filter(|_| engine.facts().takes_any_value)
-            .and_then(|it| Some(engine.dialect().column(&table.source, &[], it)?.1));
+            .and_then(|column| Some(engine.dialect().column(&table.source, &[], column)?.1));
         if drop || rename.is_some() || stored_as.is_some() || cast.is_some() {
             columns.push(ColumnRule {
                 stored_as,

@@ -14,7 +14,10 @@ const HASH_BYTES: u32 = 64;
 /// Adds an ordinary index beside each key that is too long, because queries cannot use a hash.
 pub(super) fn add_lookup_indexes(table: &mut TableSchema) {
     let long = table.indexes.iter();
-    let long = Vec::from_iter(long.filter(|it| is_too_long(it, &table.columns)).cloned());
+    let long = Vec::from_iter(
+        long.filter(|index| is_too_long(index, &table.columns))
+            .cloned(),
+    );
     for index in long {
         table.indexes.push(Index {
             name: unused_index_name(table, &index.name),
@@ -36,7 +39,7 @@ pub(super) fn hash_long_keys(
     let hashed = |part: &IndexColumn| {
         let column = columns.iter().find(|column| column.name == part.name);
         let sql = quoted(&part.name);
-        if is_mariadb || key_bytes(part, columns).is_some_and(|it| it <= HASH_BYTES) {
+        if is_mariadb || key_bytes(part, columns).is_some_and(|bytes| bytes <= HASH_BYTES) {
             sql
         } else if column.is_some_and(|column| column.collation.is_none()) {
             format!("(sha2({sql}, 256))")

@@ -322,8 +322,8 @@ impl Collations for MysqlDialect {
         // The general collations of macce, cp866 and others have their own rules for ASCII.
         let is_common = ["utf", "ascii", "latin1"]
             .iter()
-            .any(|it| name.starts_with(it));
-        let is_neutral = is_common && name.split('_').skip(1).all(|it| NEUTRAL.contains(&it));
+            .any(|prefix| name.starts_with(prefix));
+        let is_neutral = is_common && name.split('_').skip(1).all(|part| NEUTRAL.contains(&part));
         let folding = if is_neutral || name == "latin1_swedish_ci" {
             CaseRules::Neutral
         } else {

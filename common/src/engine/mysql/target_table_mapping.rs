@@ -208,7 +208,9 @@ fn key_chars_max(table: &TableSchema, referring: &[&TableSchema], column: &str) 
     let max = chars_in_keys(table, referring, unique(), column)?;
     let declared = match table.column(column).map(|column| &column.canonical) {
         Some(CanonicalType::Text { max_chars }) => *max_chars,
-        Some(CanonicalType::Bytes { max_len }) => max_len.map(|it| it.div_ceil(UTF8MB4_CHAR_BYTES)),
+        Some(CanonicalType::Bytes { max_len }) => {
+            max_len.map(|bytes| bytes.div_ceil(UTF8MB4_CHAR_BYTES))
+        }
         _ => None,
     };
     match declared {
@@ -224,9 +226,13 @@ fn key_chars_max(table: &TableSchema, referring: &[&TableSchema], column: &str) 
 /// Returns whether a unique key stands in for the primary key, or has an AUTO_INCREMENT column, which
 /// MariaDB does not hash.
 fn needs_whole_values(table: &TableSchema, index: &Index) -> bool {
-    let mut columns = index.columns.iter().filter_map(|it| table.column(&it.name));
+    let mut columns = index
+        .columns
+        .iter()
+        .filter_map(|part| table.column(&part.name));
     table.primary_key.is_empty()
-        || columns.any(|it| it.auto_increment || table.primary_key == [it.name.as_str()])
+        || columns
+            .any(|column| column.auto_increment || table.primary_key == [column.name.as_str()])
 }
 
 /// Returns the maximum length in characters at which the column fits the primary key, the foreign
@@ -239,7 +245,13 @@ fn chars_in_keys<'a>(
 ) -> Option<u32> {
     let mut keys: Vec<Vec<&str>> = vec![table.primary_key.iter().map(String::as_str).collect()];
     for index in indexes {
-        keys.push(index.columns.iter().map(|it| it.name.as_str()).collect());
+        keys.push(
+            index
+                .columns
+                .iter()
+                .map(|column| column.name.as_str())
+                .collect(),
+        );
     }
     for key in &table.foreign_keys {
         keys.push(key.columns.iter().map(String::as_str).collect());

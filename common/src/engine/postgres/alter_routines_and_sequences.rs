@@ -74,7 +74,7 @@ pub(crate) fn widen_sequence(column: &Column, bits: u8, objects: &mut [SchemaObj
         object.kind == "sequence" && call.starts_with(&format!("nextval('{name}'"))
     };
     let sequence = objects.iter_mut().find(is_called);
-    let Some(create) = sequence.and_then(|it| it.statements.first_mut()) else {
+    let Some(create) = sequence.and_then(|sequence| sequence.statements.first_mut()) else {
         return;
     };
     for (_, narrow_type, narrow_max) in TYPES.iter().filter(|narrow| narrow.0 < bits) {

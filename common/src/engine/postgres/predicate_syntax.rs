@@ -27,7 +27,7 @@ impl PredicateSyntax for PostgresDialect {
         let exact = in_list_sql(&format!("{name}::text COLLATE \"C\""), literals());
         match &column.canonical {
             CanonicalType::Enum { values: labels }
-                if !values.iter().all(|it| labels.contains(it)) =>
+                if !values.iter().all(|value| labels.contains(value)) =>
             {
                 exact
             }

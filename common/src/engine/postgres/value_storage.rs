@@ -64,7 +64,7 @@ pub(super) fn is_indexed_json(table: &TableSchema, column: &Column) -> bool {
         index
             .columns
             .iter()
-            .chain(index.partial.iter().flat_map(|it| &it.columns))
+            .chain(index.partial.iter().flat_map(|partial| &partial.columns))
     });
     column.canonical == CanonicalType::Json
         && (table.primary_key.contains(&column.name) || keys.any(|key| key.name == column.name))

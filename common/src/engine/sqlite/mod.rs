@@ -31,7 +31,7 @@ pub(super) struct SqliteDialect;
 /// Returns whether a constraint of the table has `ON CONFLICT IGNORE` or `ON CONFLICT REPLACE`.
 fn resolves_conflicts(ddl: &str) -> bool {
     let tokens = crate::schema::Engine::Sqlite.syntax().tokens(ddl);
-    let words = Vec::from_iter(tokens.filter(|it| it.kind == TokenKind::Word));
+    let words = Vec::from_iter(tokens.filter(|token| token.kind == TokenKind::Word));
     words.windows(2).any(|pair| {
         pair[0].is_keyword("conflict")
             && (pair[1].is_keyword("ignore") || pair[1].is_keyword("replace"))

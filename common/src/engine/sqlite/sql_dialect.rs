@@ -88,9 +88,9 @@ pub(super) fn declares_nocase(table: &TableSchema, column: &str) -> bool {
     let indexes = unique.filter_map(|index| index.native.as_deref());
     indexes.filter(has_clause).chain(create).any(|sql| {
         let tokens = Engine::Sqlite.syntax().tokens(sql);
-        let tokens =
-            tokens.filter(|it| !matches!(it.kind, TokenKind::Whitespace | TokenKind::Comment));
-        let words = Vec::from_iter(tokens.map(|it| it.value().to_ascii_lowercase()));
+        let tokens = tokens
+            .filter(|token| !matches!(token.kind, TokenKind::Whitespace | TokenKind::Comment));
+        let words = Vec::from_iter(tokens.map(|token| token.value().to_ascii_lowercase()));
         words.windows(5).any(|key| {
             matches!(key[0].as_str(), "(" | ",")
                 && key[1].eq_ignore_ascii_case(column)

@@ -26,9 +26,12 @@ impl<'a> AcceptanceMatcher<'a> {
             matched_loss: acceptance
                 .column
                 .rsplit_once('.')
-                .is_some_and(|(table, _)| spec.exclude.iter().any(|it| it == table)),
+                .is_some_and(|(table, _)| spec.exclude.iter().any(|pattern| pattern == table)),
         };
-        let conversions = spec.accept.iter().filter(|it| it.is_conversion());
+        let conversions = spec
+            .accept
+            .iter()
+            .filter(|acceptance| acceptance.is_conversion());
         AcceptanceMatcher(conversions.map(entry).collect())
     }
 

@@ -354,7 +354,7 @@ pub(super) fn note_differences(
     let mut declared = find_lost((from, to), (source, table), rule);
     declared.retain(|column| !from.dialect().folds_case(column));
     if !declared.is_empty() {
-        let names = Vec::from_iter(declared.iter().map(|it| it.name.as_str()));
+        let names = Vec::from_iter(declared.iter().map(|column| column.name.as_str()));
         mapping.notes.push(format!(
             "{}: the source ignores case in {}, but the target compares bytewise",
             source.name,

@@ -53,9 +53,8 @@ impl TablePair<'_> {
             let names = acceptance_names(origin, &source.name, from, default.as_deref());
             let mut assessed = self.assess(source, target, accepted.accepts_cast(&names));
             if context.from == context.to && source.canonical != CanonicalType::Any && is_typed {
-                assessed
-                    .losses
-                    .extend(context.from.dialect().strays(from, source, target));
+                let strays = context.from.dialect().strays(from, source, target);
+                assessed.losses.extend(strays);
             }
             let encoding = conversions::choose_encoding(spec, self.source, origin, source);
             assessed
@@ -80,7 +79,10 @@ impl TablePair<'_> {
                 accepted.excuse(&names);
             }
             let mut allowed = accepted.meet(&names, &assessed.losses);
-            let lossy = assessed.losses.iter().position(|it| *it == Loss::TypeCast);
+            let lossy = assessed
+                .losses
+                .iter()
+                .position(|loss| *loss == Loss::TypeCast);
             if let Some(at) = lossy {
                 allowed[at] |=
                     spec.reverse.is_some() && restores_original_type(context, source, target);
@@ -133,8 +135,9 @@ impl TablePair<'_> {
             declared.as_ref(),
             standard.as_ref(),
         );
-        let standard =
-            standard.filter(|it| !(accepts_cast && is_cast && conversions::yields_to_server(it)));
+        let standard = standard.filter(|conversion| {
+            !(accepts_cast && is_cast && conversions::yields_to_server(conversion))
+        });
         let Some(conversion) = extended.or(standard.map(Converter::Standard)) else {
             let guards_numbers = context.onto && !accepts_cast;
             return assess_column(

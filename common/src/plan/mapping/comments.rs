@@ -61,7 +61,10 @@ pub(crate) fn map_comments(
 }
 
 fn omitted_comments(table: &TableSchema, engine: &str) -> Omission {
-    let columns = table.columns.iter().map(|it| (&it.name, &it.comment));
+    let columns = table
+        .columns
+        .iter()
+        .map(|column| (&column.name, &column.comment));
     let all = [(&table.name, &table.comment)]
         .into_iter()
         .chain(columns)

@@ -107,7 +107,7 @@ pub(super) fn time_zones(
     pairs
         .filter(|&(from, to)| needs_time_zone((context.from, from), (context.to, to)))
         .filter_map(|(from, _)| {
-            let zone = find_time_zone(spec, &origin, from).filter(|it| !it.is_utc())?;
+            let zone = find_time_zone(spec, &origin, from).filter(|zone| !zone.is_utc())?;
             Some((from.name.clone(), zone.name().to_owned()))
         })
         .collect()
@@ -307,8 +307,9 @@ pub(super) fn stated_form(
     let mut expressions = rule
         .filter
         .iter()
-        .chain(rule.computed.iter().map(|it| &it.expression));
-    let is_unused = own.drop && !expressions.any(|it| it.contains(column) || it.contains("row"));
+        .chain(rule.computed.iter().map(|computed| &computed.expression));
+    let is_unused = own.drop
+        && !expressions.any(|expression| expression.contains(column) || expression.contains("row"));
     own.stored_as
         .or((is_unused && from != to && from.facts().takes_any_value).then_some(StoredForm::Bytes))
 }

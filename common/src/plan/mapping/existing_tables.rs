@@ -50,13 +50,13 @@ fn adopt_uuid_formats(table: &mut TableSchema, found: &TableSchema, names: &Iden
 /// On a dynamically typed target, lets each existing column decide whether a wide number is stored as
 /// text, or as an integer or a double.
 fn adopt_number_storage(table: &mut TableSchema, found: &TableSchema, engine: Engine) {
-    let is_decimal = |it: &Column| {
+    let is_decimal = |column: &Column| {
         matches!(
-            it.canonical,
+            column.canonical,
             CanonicalType::Decimal { .. } | CanonicalType::Numeric
         )
     };
-    let is_text = |it: &Column| engine.dialect().is_called_text(it);
+    let is_text = |column: &Column| engine.dialect().is_called_text(column);
     for column in &mut table.columns {
         let mut existing = found.columns.iter();
         let Some(own) = existing.find(|own| engine.facts().names.alike(&own.name, &column.name))
@@ -76,9 +76,10 @@ fn adopt_number_storage(table: &mut TableSchema, found: &TableSchema, engine: En
 /// On a dynamically typed target, adopts an existing integer type for values that would be written as
 /// text, which that column would store although the application cannot read it.
 fn adopt_integers(table: &mut TableSchema, found: &TableSchema, engine: Engine) {
-    let is_text =
-        |it: &Column| matches!(it.canonical, CanonicalType::Text { .. }) || it.canonical.is_dated();
-    for column in table.columns.iter_mut().filter(|it| is_text(it)) {
+    let is_text = |column: &Column| {
+        matches!(column.canonical, CanonicalType::Text { .. }) || column.canonical.is_dated()
+    };
+    for column in table.columns.iter_mut().filter(|column| is_text(column)) {
         let mut existing = found.columns.iter();
         let Some(own) = existing.find(|own| engine.facts().names.alike(&own.name, &column.name))
         else {

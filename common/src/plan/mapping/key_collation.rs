@@ -68,7 +68,7 @@ fn key_tests<'a>(
             tests.push((column.clone(), |cell| !has_letter(cell, is_accented)));
             // The older collations equate all characters outside the Basic Multilingual Plane.
             tests.push((column.clone(), |cell| {
-                !has_letter(cell, |it| it > '\u{ffff}')
+                !has_letter(cell, |letter| letter > '\u{ffff}')
             }));
         }
         if reader.pads(row) {

@@ -318,7 +318,8 @@ fn settle_defaults(
 
 /// Withdraws the reports of the defaults that [`settle_defaults`] has returned.
 fn withdraw_omitted_defaults(columns: &BTreeSet<String>, mapping: &mut MappingDiagnostics) {
-    let is_converted = |it: &mut Omission| it.kind == "default" && columns.contains(&it.name);
+    let is_converted =
+        |omission: &mut Omission| omission.kind == "default" && columns.contains(&omission.name);
     let withdrawn = mapping.omissions.extract_if(.., is_converted);
     let notes = BTreeSet::from_iter(withdrawn.map(|omission| omission.reason));
     mapping.notes.retain(|note| !notes.contains(note));
@@ -366,7 +367,7 @@ fn map_within_engine(
             casts::apply_cast(column, &native, engine, mapping, source);
             changed = true;
         }
-        if encoding.is_some_and(|it| it.is_read_as_latin1)
+        if encoding.is_some_and(|encoding| encoding.is_read_as_latin1)
             && matches!(column.canonical, CanonicalType::Text { .. })
         {
             (column.charset, column.collation) = engine.dialect().text_column(0, false).1.unzip();

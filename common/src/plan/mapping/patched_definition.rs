@@ -26,9 +26,11 @@ pub fn patched_definition(
     };
     for column in new.columns.iter().filter(is_wanted) {
         let before = match origins.get(&column.name) {
-            Some(ColumnOrigin::Kept(name)) => old
-                .column(name)
-                .zip(own.columns.iter().find(|it| rules.alike(&it.name, name))),
+            Some(ColumnOrigin::Kept(name)) => old.column(name).zip(
+                own.columns
+                    .iter()
+                    .find(|column| rules.alike(&column.name, name)),
+            ),
             _ => None,
         };
         let patched = before.map_or_else(
@@ -51,11 +53,18 @@ pub fn patched_definition(
     table.indexes = patched_indexes(own.indexes, &old.indexes, &new.indexes);
     table.foreign_keys =
         patched_foreign_keys(own.foreign_keys, &old.foreign_keys, &new.foreign_keys);
-    let dropped = Vec::from_iter(old.checks.iter().filter(|it| !new.checks.contains(it)));
+    let dropped = Vec::from_iter(
+        old.checks
+            .iter()
+            .filter(|check| !new.checks.contains(check)),
+    );
     table
         .checks
-        .retain(|check| !dropped.iter().any(|it| it.name == check.name));
-    let added = new.checks.iter().filter(|it| !old.checks.contains(it));
+        .retain(|check| !dropped.iter().any(|other| other.name == check.name));
+    let added = new
+        .checks
+        .iter()
+        .filter(|check| !old.checks.contains(check));
     table.checks.extend(added.cloned());
     let sequences = new.sequence_ddl.iter();
     let added = sequences.filter(|sql| !old.sequence_ddl.contains(sql));
@@ -83,7 +92,7 @@ fn extends_enum_type(engine: Engine, own: &Column, old: &Column, new: &Column) -
     is_named
         && dialect.create_type(own).is_none()
         && before.len() < after.len()
-        && before.iter().all(|it| after.contains(it))
+        && before.iter().all(|label| after.contains(label))
 }
 
 /// If the source changes only the precision of a timestamp, and just one of `own` and the mapping has a
@@ -167,9 +176,13 @@ fn with_renamed_keys(
     let mut table = table.clone();
     let rename = |name: &mut String| renamed(name).map(|new| *name = new).is_some();
     table.primary_key.retain_mut(rename);
-    table
-        .indexes
-        .retain_mut(|index| index.columns.iter_mut().map(|it| &mut it.name).all(rename));
+    table.indexes.retain_mut(|index| {
+        index
+            .columns
+            .iter_mut()
+            .map(|column| &mut column.name)
+            .all(rename)
+    });
     table
         .foreign_keys
         .retain_mut(|key| key.columns.iter_mut().all(rename));
@@ -179,14 +192,20 @@ fn with_renamed_keys(
 /// Matches indexes by their columns, because engines name them differently.
 fn patched_indexes(mut own: Vec<Index>, old: &[Index], new: &[Index]) -> Vec<Index> {
     let signature = |index: &Index| {
-        let columns = Vec::from_iter(index.columns.iter().map(|it| it.name.to_lowercase()));
+        let columns = Vec::from_iter(
+            index
+                .columns
+                .iter()
+                .map(|column| column.name.to_lowercase()),
+        );
         (
             index.unique,
             columns.is_empty().then(|| index.name.clone()),
             columns,
         )
     };
-    let has = |all: &[Index], index: &Index| all.iter().any(|it| signature(it) == signature(index));
+    let has =
+        |all: &[Index], index: &Index| all.iter().any(|other| signature(other) == signature(index));
     own.retain(|index| has(new, index) || !has(old, index));
     for index in new {
         if !has(old, index) && !has(&own, index) {
@@ -202,7 +221,9 @@ fn patched_foreign_keys(
     new: &[ForeignKey],
 ) -> Vec<ForeignKey> {
     let find = |all: &[ForeignKey], key: &ForeignKey| {
-        all.iter().find(|it| it.columns == key.columns).cloned()
+        all.iter()
+            .find(|other| other.columns == key.columns)
+            .cloned()
     };
     own.retain_mut(|key| match (find(old, key), find(new, key)) {
         (Some(old), Some(new)) => {

@@ -176,8 +176,12 @@ impl Plan {
 
     /// Updates the inventory for the tables that the reload `added` has added to the job `spec`.
     pub fn include_items_of(&mut self, added: &Plan, spec: &JobSpec) {
-        let tables = BTreeSet::from_iter(added.tables.iter().map(|it| it.source.full_name()));
-        let is_part = |item: &Item| item.parent.as_ref().is_some_and(|it| tables.contains(it));
+        let tables = BTreeSet::from_iter(added.tables.iter().map(|table| table.source.full_name()));
+        let is_part = |item: &Item| {
+            item.parent
+                .as_ref()
+                .is_some_and(|parent| tables.contains(parent))
+        };
         let theirs = &added.strategy.inventory;
         let repeated = BTreeSet::from_iter(theirs.items.iter().map(Item::title));
         let is_included = |item: &mut Item| {
@@ -191,10 +195,14 @@ impl Plan {
         };
         let own = &mut self.strategy.inventory;
         let included = Vec::from_iter(own.items.extract_if(.., is_included));
-        let outdated = BTreeSet::from_iter(included.iter().map(|it| &it.note));
+        let outdated = BTreeSet::from_iter(included.iter().map(|item| &item.note));
         self.notes.retain(|note| !outdated.contains(note));
-        own.extend(included.iter().map(|it| Item::migrated(&it.kind, &it.name)));
-        let parts = theirs.omitted().filter(|it| is_part(it)).cloned();
+        own.extend(
+            included
+                .iter()
+                .map(|item| Item::migrated(&item.kind, &item.name)),
+        );
+        let parts = theirs.omitted().filter(|item| is_part(item)).cloned();
         self.withdraw_items(parts.chain(added.omissions.iter().map(Omission::to_item)));
     }
 }

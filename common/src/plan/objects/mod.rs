@@ -328,7 +328,7 @@ fn carry_objects<'a>(plan: &'a Plan, spec: &JobSpec, porting: &mut Porting<'a>) 
             name: name.to_owned(),
         }
     };
-    let names = Vec::from_iter(plan.ported.iter().map(|it| place(&it.source)));
+    let names = Vec::from_iter(plan.ported.iter().map(|ported| place(&ported.source)));
     for (position, uses) in dependencies::in_dependency_order(plan, &names, has_databases) {
         let object = &plan.ported[position];
         if unsupported_kind_reason(plan, &object.source).is_some() {

@@ -77,8 +77,9 @@ impl Plan {
                 && migration.source.engine == migration.target.engine
             {
                 // An earlier version created the table from its column list.
-                self.schema_differences
-                    .retain(|it| it.object != name || it.leaves_values_uncompared());
+                self.schema_differences.retain(|difference| {
+                    difference.object != name || difference.leaves_values_uncompared()
+                });
             }
             if migration.scope(spec, migrated).target.is_unknown() {
                 self.strategy.shared_tables.insert(name);

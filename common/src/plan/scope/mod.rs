@@ -118,7 +118,8 @@ impl Plan {
         let target = match target_bound.clone() {
             Some(predicate) if is_known => RowScope::Matching(predicate),
             None if is_known && !needs_predicate => {
-                let is_exact = TargetFilter::compile(table).is_some_and(|it| it.is_exact(table));
+                let is_exact =
+                    TargetFilter::compile(table).is_some_and(|filter| filter.is_exact(table));
                 match is_exact && !is_archived && !source.is_all() {
                     true => RowScope::Evaluated,
                     false => RowScope::All,
@@ -155,7 +156,7 @@ impl Plan {
     pub fn identifies_copied_rows(&self, spec: &JobSpec) -> bool {
         let claimed = &self.strategy.claimed_tables;
         let is_identified =
-            |it: &TablePlan| it.has_filter() && claimed.contains(&it.source.full_name());
+            |table: &TablePlan| table.has_filter() && claimed.contains(&table.source.full_name());
         !spec.shares_tables() || (!claimed.is_empty() && self.tables.iter().all(is_identified))
     }
 }
@@ -201,7 +202,7 @@ impl TablePlan {
             self.source
                 .copied_columns()
                 .nth(at)
-                .is_some_and(|it| key.contains(&it.name))
+                .is_some_and(|column| key.contains(&column.name))
         };
         Expression::compile(filter, &self.source).is_ok_and(|filter| filter.uses().all(is_key))
     }
@@ -212,7 +213,8 @@ impl TablePlan {
             let is_coerced = self.verdict(&test.column).is_some_and(|verdict| {
                 let mut losses = verdict.losses.iter();
                 verdict.encoding.is_some()
-                    || losses.any(|it| it.accepted && it.loss == Loss::StorageClass)
+                    || losses
+                        .any(|possible| possible.accepted && possible.loss == Loss::StorageClass)
             });
             let is_read_as_stored = !is_coerced && test.column.stored_as.is_none();
             (is_read_as_stored || test.test == ValueTest::Never).then(|| test.column.clone())
@@ -253,8 +255,10 @@ impl TablePlan {
 
     fn verdict(&self, source: &Column) -> Option<&ColumnVerdict> {
         let target = self.target_column(&source.name)?;
-        self.columns
-            .get(self.written().position(|it| it.name == target.name)?)
+        self.columns.get(
+            self.written()
+                .position(|column| column.name == target.name)?,
+        )
     }
 }
 

@@ -21,13 +21,13 @@ pub(in crate::plan) fn inherit_filters(
     let tables = sources
         .iter()
         .copied()
-        .chain(others.iter().map(|it| &it.source));
+        .chain(others.iter().map(|table| &table.source));
     let hierarchy = TableHierarchy::new(engine, tables);
     let stated = spec.rules_by_table();
     let rules = sources
         .iter()
         .map(|table| stated.get(table.full_name().as_str()).copied());
-    let rules = rules.chain(others.iter().map(|it| it.rule.as_ref()));
+    let rules = rules.chain(others.iter().map(|table| table.rule.as_ref()));
     let filters =
         Vec::from_iter(rules.map(|rule| Some((rule?.filter.clone()?, rule?.derived_filter))));
     for (at, table) in sources.iter().enumerate() {

@@ -207,7 +207,7 @@ impl ColumnTest {
                 self.hashed == hashed_type(&self.column)
                     && self
                         .hashed
-                        .and_then(|it| syntax.hash_sql(it, "", 1))
+                        .and_then(|hashed| syntax.hash_sql(hashed, "", 1))
                         .is_some()
             }
             (ValueTest::TextOrder(..), Some(kind)) => {
@@ -224,12 +224,14 @@ impl ColumnTest {
 
     fn sql(&self, engine: Engine, qualifier: Option<&str>, selects_errors: bool) -> String {
         let syntax = engine.predicate_syntax();
-        let prefix = qualifier.map(|it| format!("{it}.")).unwrap_or_default();
+        let prefix = qualifier
+            .map(|qualifier| format!("{qualifier}."))
+            .unwrap_or_default();
         let name = prefix + &engine.facts().lexis.quoted(&self.column.name);
         let operand = match self.modulus {
             Some(modulus) => self
                 .hashed
-                .and_then(|it| syntax.hash_sql(it, &name, modulus))
+                .and_then(|hashed| syntax.hash_sql(hashed, &name, modulus))
                 .unwrap_or_else(|| format!("{name} % {modulus}")),
             None => name.clone(),
         };
@@ -287,7 +289,9 @@ impl ColumnTest {
         let mut test = match &self.test {
             ValueTest::Never => list(Vec::new()),
             ValueTest::Integers(values) => list(values.iter().map(integer).collect()),
-            ValueTest::Strings(values) => list(values.iter().map(|it| cel_string(it)).collect()),
+            ValueTest::Strings(values) => {
+                list(values.iter().map(|value| cel_string(value)).collect())
+            }
             ValueTest::TextOrder(operator, bound) => {
                 format!("string({name}) {operator} {}", cel_string(bound))
             }

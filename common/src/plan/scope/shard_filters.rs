@@ -117,17 +117,17 @@ impl ShardMap {
                 let from = bounds
                     .from
                     .iter()
-                    .map(|it| format!("{operand} >= {}", it.literal()));
+                    .map(|bound| format!("{operand} >= {}", bound.literal()));
                 let to = bounds
                     .to
                     .iter()
-                    .map(|it| format!("{operand} < {}", it.literal()));
+                    .map(|bound| format!("{operand} < {}", bound.literal()));
                 Vec::from_iter(from.chain(to)).join(" && ")
             }
             Some(ShardMethod::List) => {
                 let listed = self
                     .stated_values()
-                    .filter(|it| bounds.values.contains(it) != bounds.default);
+                    .filter(|value| bounds.values.contains(value) != bounds.default);
                 let test = format!(
                     "{name} in [{}]",
                     Vec::from_iter(listed.map(ShardValue::literal)).join(", ")
@@ -207,7 +207,7 @@ pub(in crate::plan) fn add_shard_filters(
         sources
             .iter()
             .copied()
-            .chain(others.iter().map(|it| &it.source)),
+            .chain(others.iter().map(|table| &table.source)),
     );
     let (patterns, mut problems) = (KeyPatterns::new(map), BTreeSet::new());
     for (table, root) in sources.iter().zip(root_names(engine, &tables)) {
@@ -338,13 +338,13 @@ impl Plan {
             && spec.reverse.is_none()
             && table.has_derived_filter(DerivedFilter::Shard);
         let group = self.strategy.group.as_ref().filter(|_| is_split);
-        group.map_or(1, |it| it.members.len().max(1) as u64)
+        group.map_or(1, |group| group.members.len().max(1) as u64)
     }
 
     fn source_roots(&self) -> Vec<String> {
         root_names(
             self.source.engine,
-            &Vec::from_iter(self.tables.iter().map(|it| &it.source)),
+            &Vec::from_iter(self.tables.iter().map(|table| &table.source)),
         )
     }
 
@@ -429,7 +429,7 @@ impl Plan {
                 .rule
                 .iter()
                 .filter_map(|rule| rule.of(&key.name))
-                .any(|it| it.changes_values())
+                .any(|rule| rule.changes_values())
             {
                 problems.insert(format!("a rule changes the values of the shard key {name}"));
             } else if !is_lenient && table.source_predicate(self.source.engine).is_none() {

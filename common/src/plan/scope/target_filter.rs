@@ -22,7 +22,7 @@ impl TargetFilter {
         let locate = |at: usize| {
             let source = table.source.copied_columns().nth(at)?;
             let name = &table.target_column(&source.name)?.name;
-            Some((at, table.written().position(|it| it.name == *name)?))
+            Some((at, table.written().position(|column| column.name == *name)?))
         };
         let inputs = filter.uses().map(locate).collect::<Option<_>>()?;
         Some(TargetFilter {

@@ -75,7 +75,9 @@ fn translate(node: &IdedExpr, table: &TableSchema, is_negated: bool) -> Option<N
                 return Operand::parse(operand, table)?
                     .membership(std::slice::from_ref(value), is_negated);
             }
-            let (_, direct, exchanged) = ORDERINGS.into_iter().find(|it| it.0 == function)?;
+            let (_, direct, exchanged) = ORDERINGS
+                .into_iter()
+                .find(|ordering| ordering.0 == function)?;
             let operator = if is_exchanged { exchanged } else { direct };
             if let Expr::Literal(LiteralValue::String(bound)) = &value.expr {
                 let test = ValueTest::TextOrder(operator, bound.inner().to_owned());
@@ -129,7 +131,8 @@ impl<'a> Operand<'a> {
             && let [key, divisor] = call.args.as_slice()
             && let Expr::Literal(LiteralValue::Int(modulus)) = &divisor.expr
             && let Some(column) = referenced_column(key, table)
-            && let Some(hashed) = hashed_type(column).filter(|it| it.function() == call.func_name)
+            && let Some(hashed) =
+                hashed_type(column).filter(|hashed| hashed.function() == call.func_name)
         {
             let modulus = *modulus.inner();
             return (modulus > 0).then_some(Operand {

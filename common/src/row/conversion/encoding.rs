@@ -25,8 +25,9 @@ pub(crate) fn parse_encodings(names: &str) -> Result<Vec<&'static Encoding>, Str
         };
         // In the other multibyte encodings, a part of a character can look like a backslash, which
         // the server escapes.
-        let is_supported =
-            |it: &&'static Encoding| it.is_single_byte() || [UTF_8, EUC_JP, EUC_KR].contains(it);
+        let is_supported = |encoding: &&'static Encoding| {
+            encoding.is_single_byte() || [UTF_8, EUC_JP, EUC_KR].contains(encoding)
+        };
         Encoding::for_label(label.as_bytes())
             .filter(is_supported)
             .ok_or_else(|| {

@@ -94,7 +94,7 @@ fn parse_offset(text: &str) -> Option<Offset> {
     let field = |text: &str| {
         text.parse::<u8>()
             .ok()
-            .filter(|it| format!("{it:02}") == text)
+            .filter(|number| format!("{number:02}") == text)
     };
     let (hours, minutes) = (field(hours)?, field(minutes)?);
     let seconds = (i32::from(hours) * 60 + i32::from(minutes)) * 60;
@@ -231,7 +231,7 @@ impl CivilTime {
         let field = |at: usize| {
             clock
                 .get(at..at + 2)
-                .filter(|it| number(it))?
+                .filter(|digits| number(digits))?
                 .parse::<i8>()
                 .ok()
         };

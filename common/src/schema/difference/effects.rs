@@ -50,7 +50,8 @@ impl TableChange {
         let Self::WidenType(name) = self else {
             return false;
         };
-        let [old, new] = [before, after].map(|it| it.column(name).map(|it| &it.native_type));
+        let [old, new] =
+            [before, after].map(|table| table.column(name).map(|column| &column.native_type));
         old == new
     }
 
@@ -59,7 +60,10 @@ impl TableChange {
     pub fn outdates_plan(&self, before: &TableSchema, after: &TableSchema) -> bool {
         match self {
             Self::WidenType(_) => !self.only_extends_type(before, after),
-            Self::DropForeignKey(key) => after.foreign_keys.iter().all(|it| it.name != key.name),
+            Self::DropForeignKey(key) => after
+                .foreign_keys
+                .iter()
+                .all(|other| other.name != key.name),
             Self::AutoIncrement(_)
             | Self::DropIndex(_)
             | Self::RenameIndex { .. }
@@ -77,7 +81,7 @@ impl TableChange {
         is_binary: bool,
     ) -> Option<&str> {
         let name = self.retyped_column()?;
-        let old = before.copied_columns().find(|it| it.name == name)?;
+        let old = before.copied_columns().find(|column| column.name == name)?;
         let new = after.column(name)?;
         let is_readable = match (&old.canonical, &new.canonical) {
             (CanonicalType::Text { .. }, CanonicalType::Text { .. }) => true,

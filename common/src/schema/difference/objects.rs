@@ -35,7 +35,7 @@ impl TableDifference {
         };
         let retyped = table.columns.iter().filter(is_retyped);
         retyped
-            .map(|it| TableChange::ChangeType(it.name.clone()))
+            .map(|column| TableChange::ChangeType(column.name.clone()))
             .collect()
     }
 }

@@ -278,7 +278,9 @@ impl Inventory {
     }
 
     pub fn omitted(&self) -> impl Iterator<Item = &Item> {
-        self.items.iter().filter(|it| it.consequence().is_some())
+        self.items
+            .iter()
+            .filter(|item| item.consequence().is_some())
     }
 
     /// Counts the migrated ones of `items` and lists the others. An item whose kind and name are
@@ -313,10 +315,14 @@ impl Inventory {
         let tables = self
             .items
             .iter()
-            .filter(|it| it.kind == "table" && it.disposition == Disposition::Excluded);
-        let tables = BTreeSet::from_iter(tables.map(|it| it.name.clone()));
+            .filter(|item| item.kind == "table" && item.disposition == Disposition::Excluded);
+        let tables = BTreeSet::from_iter(tables.map(|item| item.name.clone()));
         for item in &mut self.items {
-            if item.parent.as_ref().is_some_and(|it| tables.contains(it)) {
+            if item
+                .parent
+                .as_ref()
+                .is_some_and(|parent| tables.contains(parent))
+            {
                 item.disposition = Disposition::Excluded;
             }
         }
@@ -327,7 +333,7 @@ impl Inventory {
         let mut known = BTreeSet::from_iter(notes.iter());
         let all = self.items.iter().map(|item| &item.note);
         let new = Vec::from_iter(
-            all.filter(|it| !it.is_empty() && known.insert(*it))
+            all.filter(|note| !note.is_empty() && known.insert(*note))
                 .cloned(),
         );
         notes.extend(new);

@@ -89,7 +89,7 @@ pub fn reconcile(
     engine: Engine,
 ) -> Reconciliation {
     let (tables, chooses) = (selection(tables, spec, engine), spec.chooser());
-    let objects = BTreeSet::from_iter(objects.iter().map(|it| (&*it.kind, &*it.name)));
+    let objects = BTreeSet::from_iter(objects.iter().map(|object| (&*object.kind, &*object.name)));
     let explained = BTreeSet::from_iter(left_out.iter().map(Item::title));
     let (mut result, mut unexplained) = (Reconciliation::default(), Vec::new());
     let accounted = entries.into_iter().filter_map(|entry| {
@@ -149,7 +149,9 @@ fn selection<'a>(
     let is_flattened = spec.target.engine().is_some_and(|to| to != engine);
     let hierarchy = is_flattened.then(|| TableHierarchy::new(engine, tables));
     BTreeMap::from_iter(tables.iter().enumerate().map(|(at, table)| {
-        let root = hierarchy.as_ref().and_then(|it| it.line(at).last());
+        let root = hierarchy
+            .as_ref()
+            .and_then(|hierarchy| hierarchy.line(at).last());
         let is_chosen = chosen.contains(&tables[root.unwrap_or(at)].full_name());
         (table.full_name(), is_chosen.then_some(table))
     }))
@@ -161,9 +163,9 @@ fn is_table(kind: &str) -> bool {
 
 fn has_part(table: &TableSchema, kind: &str, name: &str) -> bool {
     match kind {
-        "index" => table.indexes.iter().any(|it| it.name == name),
-        "foreign key" => table.foreign_keys.iter().any(|it| it.name == name),
-        "check constraint" => table.checks.iter().any(|it| it.name == name),
+        "index" => table.indexes.iter().any(|index| index.name == name),
+        "foreign key" => table.foreign_keys.iter().any(|key| key.name == name),
+        "check constraint" => table.checks.iter().any(|check| check.name == name),
         "primary key" => !table.primary_key.is_empty(),
         _ => false,
     }

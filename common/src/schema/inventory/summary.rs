@@ -17,7 +17,7 @@ impl Inventory {
             }
         }
         Vec::from_iter(groups.into_iter().map(|(consequence, items)| {
-            let shown = items.iter().take(NAMES_SHOWN_MAX).map(|it| it.title());
+            let shown = items.iter().take(NAMES_SHOWN_MAX).map(|item| item.title());
             let mut names = Vec::from_iter(shown).join(", ");
             if items.len() > NAMES_SHOWN_MAX {
                 names += &format!(" and {} more", items.len() - NAMES_SHOWN_MAX);

@@ -16,7 +16,9 @@ impl Endpoint {
     /// Returns the databases that serve as schemas, or `None` if the endpoint is a single database.
     pub fn databases(&self) -> Option<DatabaseSelection> {
         let (_, query) = self.url.split_once('?')?;
-        let mut options = query.rsplit('&').filter_map(|it| it.split_once('='));
+        let mut options = query
+            .rsplit('&')
+            .filter_map(|option| option.split_once('='));
         let (_, patterns) = options.find(|(name, _)| *name == DATABASES_OPTION)?;
         let mut selection = DatabaseSelection::default();
         for pattern in patterns.split(',') {
@@ -35,14 +37,17 @@ impl JobSpec {
         let mut patterns = self
             .exclude
             .iter()
-            .filter_map(|it| it.strip_suffix(ALL_CONTENTS));
-        patterns.any(|it| Pattern::stored(it).is_match(name))
+            .filter_map(|pattern| pattern.strip_suffix(ALL_CONTENTS));
+        patterns.any(|pattern| Pattern::stored(pattern).is_match(name))
     }
 
     /// Returns whether the job selects the parent of `key`, on an engine whose schemas are databases.
     pub fn chooses_parent(&self, key: &ForeignKey) -> bool {
-        let is_selected =
-            |name: &String| self.source.databases().is_some_and(|it| it.selects(name));
+        let is_selected = |name: &String| {
+            self.source
+                .databases()
+                .is_some_and(|databases| databases.selects(name))
+        };
         key.references_schema.iter().all(is_selected) && self.chooses(&key.parent().to_string())
     }
 }

@@ -41,7 +41,7 @@ impl GroupSpec {
             && self
                 .endpoints
                 .iter()
-                .any(|it| it.1.engine() != template.source.engine())
+                .any(|endpoint| endpoint.1.engine() != template.source.engine())
         {
             "the sources of a merge must have one engine: use a job with --target-mode append for each engine"
         } else if template.from.is_some() {

@@ -131,7 +131,7 @@ impl GroupMember {
         let label = self.members.get(index).map_or("", String::as_str);
         let name = format!("{}.{label}", self.name);
         let valid = name.replace(
-            |it: char| !it.is_ascii_alphanumeric() && !"-_.".contains(it),
+            |character: char| !character.is_ascii_alphanumeric() && !"-_.".contains(character),
             "_",
         );
         if valid == name && name.len() <= 64 {

@@ -38,7 +38,7 @@ impl DatabaseSelection {
         let exclude = self
             .exclude
             .iter()
-            .map(|it| format!("!{}", encode_component(it)));
+            .map(|pattern| format!("!{}", encode_component(pattern)));
         Vec::from_iter(include.map(encode_component).chain(exclude)).join(",")
     }
 }
@@ -68,7 +68,7 @@ impl JobSpec {
     pub fn separates_from(&self, table: &TableRef) -> bool {
         let engine = self.source.engine();
         self.moves_database_of_server()
-            && engine.is_some_and(|it| it.dialect().logs_whole_server())
+            && engine.is_some_and(|engine| engine.dialect().logs_whole_server())
             && table.schema.is_some()
             && table.schema != ServerUrl::parse(&self.source.url).map(|url| url.database())
     }
@@ -81,7 +81,8 @@ impl JobSpec {
 
     fn reads_databases_as_schemas(&self) -> bool {
         let engine = self.source.engine();
-        engine == self.target.engine() && engine.is_some_and(|it| it.dialect().logs_whole_server())
+        engine == self.target.engine()
+            && engine.is_some_and(|engine| engine.dialect().logs_whole_server())
     }
 }
 
@@ -117,7 +118,7 @@ impl Endpoint {
         let added = value.map(|value| format!("{name}={value}"));
         let kept = query
             .split('&')
-            .filter(|it| !it.is_empty() && it.split('=').next() != Some(name));
+            .filter(|option| !option.is_empty() && option.split('=').next() != Some(name));
         let query = Vec::from_iter(kept.chain(added.as_deref())).join("&");
         self.url = if query.is_empty() {
             address.to_owned()

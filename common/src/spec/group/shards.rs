@@ -132,7 +132,7 @@ impl ShardMap {
     pub(crate) fn stated_values(&self) -> impl Iterator<Item = &ShardValue> {
         self.shards
             .iter()
-            .flat_map(|it| it.values.iter().chain(&it.from).chain(&it.to))
+            .flat_map(|shard| shard.values.iter().chain(&shard.from).chain(&shard.to))
     }
 
     fn validate(&self, names: &[String]) -> Result<(), String> {

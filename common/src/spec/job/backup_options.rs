@@ -191,7 +191,12 @@ pub(crate) fn archive_problems(spec: &JobSpec) -> Vec<(&'static str, &'static st
              omit --no-replay";
         problems.push(("follow.mode", why));
     }
-    if spec.chain.is_some() && spec.source.engine().is_some_and(|it| it.facts().is_file) {
+    if spec.chain.is_some()
+        && spec
+            .source
+            .engine()
+            .is_some_and(|engine| engine.facts().is_file)
+    {
         let why = "incremental backups of a database file are not supported, because its triggers \
              do not record past row versions: omit --keep-log and --since";
         problems.push(("source.url", why));

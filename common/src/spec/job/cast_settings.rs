@@ -30,7 +30,10 @@ impl JobSpec {
 
     /// Returns the value of the setting `case_insensitive`: a type, or [`CASE_SENSITIVE`].
     pub fn case_insensitive_type(&self) -> Option<&str> {
-        let cast = self.casts.iter().find(|it| it.is_case_insensitive_class());
+        let cast = self
+            .casts
+            .iter()
+            .find(|cast| cast.is_case_insensitive_class());
         cast?.type_name()
     }
 
@@ -46,7 +49,7 @@ impl JobSpec {
     pub fn listed_casts(&self) -> impl Iterator<Item = &TypeCast> {
         self.casts
             .iter()
-            .filter(|it| !it.is_case_insensitive_class() && it.job_time_zone().is_none())
+            .filter(|cast| !cast.is_case_insensitive_class() && cast.job_time_zone().is_none())
     }
 
     /// Returns whether a listed cast sets a type. The others change nothing within one engine.

@@ -701,7 +701,10 @@ impl JobSpec {
     pub fn accepting_all(&self) -> JobSpec {
         let implied = Loss::ALL.iter().copied().map(LossAcceptance::implied);
         // An accepted cast decides whether Sterna or the target converts a column.
-        let casts = self.accept.iter().filter(|it| it.loss == Loss::TypeCast);
+        let casts = self
+            .accept
+            .iter()
+            .filter(|acceptance| acceptance.loss == Loss::TypeCast);
         JobSpec {
             accept: implied.chain(casts.cloned()).collect(),
             ..self.clone()

@@ -72,7 +72,7 @@ pub fn diff_specs(before: &JobSpec, after: &JobSpec) -> Vec<OptionChange> {
 }
 
 fn compare_conversions(left: &JobSpec, right: &JobSpec) -> [OptionComparison; 6] {
-    let zero_dates = |it: &JobSpec| it.infinite_zero_dates;
+    let zero_dates = |spec: &JobSpec| spec.infinite_zero_dates;
     [
         (
             "casts",
@@ -104,7 +104,7 @@ fn compare_conversions(left: &JobSpec, right: &JobSpec) -> [OptionComparison; 6]
 }
 
 fn compare_fixed_options(left: &JobSpec, right: &JobSpec) -> [OptionComparison; 19] {
-    let sizes = |it: &JobSpec| (it.partition_bytes, it.bucket_bytes, it.split_bytes_min);
+    let sizes = |job: &JobSpec| (job.partition_bytes, job.bucket_bytes, job.split_bytes_min);
     let follow = if [left.follow, right.follow].contains(&FollowMode::Off) {
         "--no-replay"
     } else {
@@ -170,7 +170,8 @@ fn compare_fixed_options(left: &JobSpec, right: &JobSpec) -> [OptionComparison; 
 }
 
 fn changed_rules_key(left: &JobSpec, right: &JobSpec) -> &'static str {
-    let [old, new] = [left, right].map(|it| it.rules.first().filter(|rule| rule.is_shard_rule()));
+    let [old, new] =
+        [left, right].map(|spec| spec.rules.first().filter(|rule| rule.is_shard_rule()));
     if old == new { "table" } else { "sharding" }
 }
 

@@ -118,7 +118,7 @@ impl JobSpec {
         let taken = taken.flat_map(|at| {
             hierarchy
                 .line(at)
-                .filter(move |it| needs_roots || *it == at)
+                .filter(move |ancestor| needs_roots || *ancestor == at)
         });
         taken.map(|at| names[at].clone()).collect()
     }

@@ -42,7 +42,10 @@ impl JobFileParser {
         let needs_method = is_split
             || map.key.is_some()
             || !map.keys.is_empty()
-            || map.shards.iter().any(|it| *it != ShardBounds::default());
+            || map
+                .shards
+                .iter()
+                .any(|bounds| *bounds != ShardBounds::default());
         if needs_method && map.method.is_none() && !self.has_problem_within("sharding") {
             self.report_at("sharding.method", "is missing");
         }

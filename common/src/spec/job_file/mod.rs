@@ -289,7 +289,7 @@ impl JobFileParser {
             ("target", &accepted_keys::TARGET),
         ];
         let [(source, _), (target, more)] =
-            sides.map(|it| self.read_side(&fields, it, group.as_mut()));
+            sides.map(|side| self.read_side(&fields, side, group.as_mut()));
         let mut spec = JobSpec::new(name, source, target);
         if let Some(mode) = self.read_choice(&more, "target.mode", &TargetMode::ALL) {
             spec.target_mode = mode;

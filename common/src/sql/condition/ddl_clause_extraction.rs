@@ -147,12 +147,14 @@ pub fn index_keys(create: &str, engine: Engine) -> Option<Vec<(&str, bool)>> {
 /// Returns the last word of a key that precedes a pattern operator class or a bytewise collation.
 fn without_byte_order(words: &[SpannedToken], mut last: usize) -> usize {
     let word = |at: usize| &words[at].word;
-    if last >= 1 && matches!(word(last), ConditionToken::Bare(it) if it.ends_with("_pattern_ops")) {
+    if last >= 1
+        && matches!(word(last), ConditionToken::Bare(class) if class.ends_with("_pattern_ops"))
+    {
         last -= 1;
     }
     if last >= 2
         && is_keyword_at(words, last - 1, "collate")
-        && matches!(word(last), ConditionToken::Name(it) if it == "C" || it == "POSIX")
+        && matches!(word(last), ConditionToken::Name(name) if name == "C" || name == "POSIX")
     {
         last -= 2;
     }

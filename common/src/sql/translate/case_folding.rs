@@ -24,15 +24,15 @@ impl<'a> Context<'a> {
         let common = self.source_collation(values);
         if values
             .iter()
-            .filter_map(|it| it.source_collation)
-            .any(|it| it != common)
+            .filter_map(|value| value.source_collation)
+            .any(|collation| collation != common)
         {
             return Ok(false);
         }
         let test = self.to.engine.sql_dialect().non_ascii_test();
-        let is_printable = |text: &str| text.bytes().all(|it| (b' '..=b'~').contains(&it));
+        let is_printable = |text: &str| text.bytes().all(|byte| (b' '..=b'~').contains(&byte));
         let folds_as = |folding| {
-            values.iter().any(|it| it.column.is_some())
+            values.iter().any(|value| value.column.is_some())
                 && values
                     .iter()
                     .all(|value| match (value.pair(), value.as_text()) {
@@ -106,6 +106,8 @@ impl<'a> Context<'a> {
     pub(crate) fn has_case_insensitive_type(&self, value: &Value) -> bool {
         self.target.typing == Typing::Strict
             && !self.is_same_engine()
-            && value.target_collation.is_some_and(|it| it.is_insensitive)
+            && value
+                .target_collation
+                .is_some_and(|collation| collation.is_insensitive)
     }
 }

@@ -197,7 +197,7 @@ impl Context<'_> {
         let mut length = length.clone();
         if !length
             .as_integer()
-            .is_some_and(|it| (0..=INDEXED_CHARS_MAX).contains(&it))
+            .is_some_and(|length| (0..=INDEXED_CHARS_MAX).contains(&length))
         {
             self.require_mutable("padding to a variable or large length")?;
             self.caveat("padding to more than a million characters is NULL on the target");
@@ -237,7 +237,7 @@ impl Context<'_> {
         let text = self.text_argument(text)?;
         let constant = count
             .as_integer()
-            .filter(|it| (1..=FIELDS_MAX).contains(&it.unsigned_abs()));
+            .filter(|count| (1..=FIELDS_MAX).contains(&count.unsigned_abs()));
         let (Some(count), Ok(template)) = (constant, self.template(Operation::FieldLength)) else {
             self.require_mutable("substring_index, which is not immutable on every target")?;
             return self.apply(

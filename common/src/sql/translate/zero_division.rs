@@ -86,7 +86,7 @@ impl Context<'_> {
 
     /// Completes the condition that was translated last.
     pub(crate) fn reject_zero_division(&mut self, condition: Value) -> Result<Value> {
-        match self.evaluated.pop().and_then(|it| it.failure) {
+        match self.evaluated.pop().and_then(|evaluated| evaluated.failure) {
             Some(failure) => self.build(
                 "({0} AND ({1} IS NOT TRUE))",
                 &[&condition, &failure],

@@ -29,7 +29,7 @@ fn hash_partition<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Remainder<'b, 'v> {
         Some(hash_integer(i128::from(*signed.inner())))
     } else {
         key.downcast_ref::<CelUInt>()
-            .map(|it| hash_integer(i128::from(*it.inner())))
+            .map(|unsigned| hash_integer(i128::from(*unsigned.inner())))
     };
     remainder(HashedType::Text, hash, &args[1])
 }
@@ -37,13 +37,13 @@ fn hash_partition<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Remainder<'b, 'v> {
 fn uuid_hash_partition<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Remainder<'b, 'v> {
     let digits = args[0]
         .downcast_ref::<CelString>()
-        .map(|it| it.inner().replace('-', ""));
+        .map(|text| text.inner().replace('-', ""));
     let uuid = digits
-        .filter(|it| it.len() == 32)
-        .and_then(|it| u128::from_str_radix(&it, 16).ok());
+        .filter(|digits| digits.len() == 32)
+        .and_then(|digits| u128::from_str_radix(&digits, 16).ok());
     remainder(
         HashedType::Uuid,
-        uuid.map(|it| hash_bytes(&it.to_be_bytes())),
+        uuid.map(|uuid| hash_bytes(&uuid.to_be_bytes())),
         &args[1],
     )
 }
@@ -53,7 +53,12 @@ fn remainder<'b, 'v>(
     hash: Option<u64>,
     modulus: &CowVal<'_, '_>,
 ) -> Remainder<'b, 'v> {
-    match (hash, modulus.downcast_ref::<CelInt>().map(|it| *it.inner())) {
+    match (
+        hash,
+        modulus
+            .downcast_ref::<CelInt>()
+            .map(|modulus| *modulus.inner()),
+    ) {
         (Some(hash), Some(modulus @ 1..)) => {
             Ok(CowVal::owned(CelInt::from((hash % modulus as u64) as i64)))
         }

@@ -168,12 +168,20 @@ pub(crate) fn with_new_names(rule: &TableRule, table: &str, sql: &str, engine: E
     let names = &engine.facts().names;
     let tokens = engine.syntax().tokens(sql);
     let tokens = Vec::from_iter(
-        tokens.filter(|it| !matches!(it.kind, TokenKind::Whitespace | TokenKind::Comment)),
+        tokens.filter(|token| !matches!(token.kind, TokenKind::Whitespace | TokenKind::Comment)),
     );
     let (mut renamed, mut copied) = (String::new(), 0);
     for (at, token) in tokens.iter().enumerate() {
-        let precedes = |symbol: char| tokens.get(at + 1).is_some_and(|it| it.is_symbol(symbol));
-        let follows = |word: &str| tokens[..at].last().is_some_and(|it| it.is_keyword(word));
+        let precedes = |symbol: char| {
+            tokens
+                .get(at + 1)
+                .is_some_and(|next| next.is_symbol(symbol))
+        };
+        let follows = |word: &str| {
+            tokens[..at]
+                .last()
+                .is_some_and(|previous| previous.is_keyword(word))
+        };
         let is_name = matches!(token.kind, TokenKind::Word | TokenKind::QuotedIdentifier);
         // Functions, types and collations may be named like a column.
         if !is_name || precedes('(') || follows("AS") || follows("COLLATE") {
@@ -188,8 +196,8 @@ pub(crate) fn with_new_names(rule: &TableRule, table: &str, sql: &str, engine: E
             let change = rule
                 .columns
                 .iter()
-                .find(|it| names.alike(&it.column, &name));
-            change.and_then(|it| it.rename.as_ref())
+                .find(|column| names.alike(&column.column, &name));
+            change.and_then(|change| change.rename.as_ref())
         };
         // A word such as END may be a keyword. As a name, it still matches in another letter case.
         let may_stay = rule.renames_in_expressions && token.kind == TokenKind::Word;

@@ -44,7 +44,7 @@ pub(super) fn compare_native_indexes(
     for index in planned
         .indexes
         .iter()
-        .filter(|it| it.native.is_some() && it.partial.is_none())
+        .filter(|index| index.native.is_some() && index.partial.is_none())
     {
         let (engine, columns) = (context.engine, column_names(index));
         let exists = other.indexes.iter().any(|known| {

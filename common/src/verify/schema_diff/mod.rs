@@ -86,7 +86,8 @@ pub(super) fn diff_with_existing(
         let mut differences = object_differences(target.engine, objects, existing_objects);
         if tables.iter().any(TablePlan::has_filter) {
             // See `without_identity_options`.
-            differences.retain(|it| it.kind != "sequence" || it.found.is_none());
+            differences
+                .retain(|difference| difference.kind != "sequence" || difference.found.is_none());
         }
         found.extend(differences);
     }

@@ -25,7 +25,12 @@ impl State {
             && failure.table.is_some()
             && job.plan.is_none()
             && job.ending().is_none();
-        let Some(parent) = job.spec.staging().filter(|_| applies).map(|it| it.of) else {
+        let Some(parent) = job
+            .spec
+            .staging()
+            .filter(|_| applies)
+            .map(|staging| staging.of)
+        else {
             return false;
         };
         let mut spec = job.spec.clone();
@@ -63,13 +68,13 @@ impl State {
     /// have claimed. Both outlast a failed reload.
     pub(crate) fn pass_on_to_parent(&mut self, id: JobId) {
         let job = &self.jobs[&id];
-        let Some(parent) = job.spec.reload.as_ref().map(|it| it.of) else {
+        let Some(parent) = job.spec.reload.as_ref().map(|reload| reload.of) else {
             return;
         };
         let (notes, mut claimed) = (job.rewrite_notes(), Vec::new());
-        let has_written = job.units.partitions().iter().any(|it| {
+        let has_written = job.units.partitions().iter().any(|partition| {
             matches!(
-                it.stage,
+                partition.stage,
                 PartitionStage::Committing { .. } | PartitionStage::Committed { .. }
             )
         });
@@ -78,9 +83,9 @@ impl State {
             .as_ref()
             .filter(|_| has_written && job.spec.shares_tables())
         {
-            let tables = plan.tables.iter().filter(|it| !plan.is_shared(it));
-            let names = tables.map(|it| it.source.full_name());
-            claimed.extend(names.filter(|it| plan.strategy.claimed_tables.contains(it)));
+            let tables = plan.tables.iter().filter(|table| !plan.is_shared(table));
+            let names = tables.map(|table| table.source.full_name());
+            claimed.extend(names.filter(|name| plan.strategy.claimed_tables.contains(name)));
         }
         let Some(parent) = self.jobs.get_mut(&parent) else {
             return;
@@ -159,7 +164,7 @@ impl Job {
         let claimed = plan.flat_map(|plan| &plan.strategy.claimed_tables);
         claimed
             .map(|name| exact_pattern(name))
-            .filter(|it| self.reloads.queued.contains(it))
+            .filter(|pattern| self.reloads.queued.contains(pattern))
             .collect()
     }
 

@@ -25,7 +25,7 @@ impl Job {
             Phase::Copying | Phase::Indexing => !self.spec.has_rows() || self.is_resyncing(),
             Phase::Following => self
                 .resync_status()
-                .is_some_and(|it| !it.is_finished && it.step != ResyncStep::Starting),
+                .is_some_and(|resync| !resync.is_finished && resync.step != ResyncStep::Starting),
             _ => false,
         };
         let is_used = is_required || self.spec.verify == VerifyMode::Full;

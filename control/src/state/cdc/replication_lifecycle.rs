@@ -229,7 +229,7 @@ impl Job {
             || self
                 .plan
                 .iter()
-                .any(|it| !it.tables_with_cutover_keys().is_empty())
+                .any(|plan| !plan.tables_with_cutover_keys().is_empty())
     }
 
     /// Returns whether replication should stop as soon as the target has caught up.

@@ -101,7 +101,9 @@ impl State {
     pub fn reload_of_patterns(&self, id: JobId, patterns: &[String]) -> Option<JobId> {
         let (stream, job) = self.stream_of(id)?;
         let (reload_id, reload) = self.reload_of(stream)?;
-        let is_served = |it| reload.spec.include.contains(it) && !job.reloads.queued.contains(it);
+        let is_served = |pattern| {
+            reload.spec.include.contains(pattern) && !job.reloads.queued.contains(pattern)
+        };
         patterns.iter().all(is_served).then_some(reload_id)
     }
 
@@ -286,7 +288,7 @@ impl State {
         let children = reload
             .plan
             .as_ref()
-            .and_then(|it| it.strategy.untraced_children.clone());
+            .and_then(|plan| plan.strategy.untraced_children.clone());
         let job = self.existing_job(id);
         job.add_untraced_children(children);
         job.retry_unfit_tables();
@@ -313,7 +315,10 @@ impl State {
         let failure = Job::unmatched_patterns_failure(&patterns);
         // The members of a group look for a new table that only some of them may have.
         if job.group().is_none() {
-            let names = patterns.iter().map(|it| unescape_pattern(it)).collect();
+            let names = patterns
+                .iter()
+                .map(|pattern| unescape_pattern(pattern))
+                .collect();
             job.reloads.give_up(names, &failure);
         }
         let by = by.to_owned();
@@ -359,7 +364,7 @@ impl State {
         // The members of a group look for a new table that only some of them may have.
         let is_absent = failure.code == Code::NoTableMatches
             && job.group().is_some()
-            && !patterns.iter().any(|it| job.knows_table(it));
+            && !patterns.iter().any(|pattern| job.knows_table(pattern));
         if job.reloads.has_vanished_table {
             // The remaining new tables are queued automatically.
             let (_, planned) = job.split_added(&patterns);
@@ -451,8 +456,8 @@ fn refuse_exempt_tables(job: &Job, patterns: &[String]) -> Result<(), Rejected> 
     let mut exempt = plan
         .tables
         .iter()
-        .filter(|it| it.is_exempt_from_mirroring(&job.spec));
-    let Some(table) = exempt.find(|it| names.contains(&it.source.full_name())) else {
+        .filter(|table| table.is_exempt_from_mirroring(&job.spec));
+    let Some(table) = exempt.find(|table| names.contains(&table.source.full_name())) else {
         return Ok(());
     };
     let what = format!(
@@ -469,7 +474,7 @@ impl Job {
     /// Returns the `patterns` that match no table that the job has planned or has seen created.
     pub fn unknown_patterns(&self, patterns: &[String]) -> Vec<String> {
         let mut unknown = self.unplanned_patterns(patterns);
-        unknown.retain(|it| !self.knows_table(it));
+        unknown.retain(|pattern| !self.knows_table(pattern));
         unknown
     }
 
@@ -506,13 +511,13 @@ impl Job {
 
 /// Returns a hash of the source definitions in a plan.
 fn hash_definitions(plan: &Plan) -> u64 {
-    let definitions = plan.tables.iter().map(|it| &it.source).map(|it| {
+    let definitions = plan.tables.iter().map(|table| &table.source).map(|table| {
         (
-            &it.name,
-            &it.columns,
-            &it.indexes,
-            &it.foreign_keys,
-            &it.checks,
+            &table.name,
+            &table.columns,
+            &table.indexes,
+            &table.foreign_keys,
+            &table.checks,
         )
     });
     let bytes = serde_json::to_vec(&Vec::from_iter(definitions)).unwrap_or_default();

@@ -37,7 +37,7 @@ impl Job {
     fn opens_active_side(&self) -> bool {
         !self
             .group()
-            .is_some_and(|it| it.delegates_write_block(&self.spec, self.active_side()))
+            .is_some_and(|group| group.delegates_write_block(&self.spec, self.active_side()))
     }
 
     /// Returns whether the task enables writes on a new database without which the group has continued.
@@ -51,12 +51,12 @@ impl Job {
     pub(crate) fn describe_pending_opening(&self) -> Option<String> {
         let mut tasks = self.units.waiting_tasks().chain(self.units.leased_tasks());
         let (_, task) = tasks.find(
-            |(_, task)| matches!(&task.kind, TaskKind::Cutover(it) if self.is_pending_opening(it)),
+            |(_, task)| matches!(&task.kind, TaskKind::Cutover(step) if self.is_pending_opening(step)),
         )?;
         let why = task
             .last_failure
             .as_ref()
-            .map_or("no answer", |it| it.what.as_str());
+            .map_or("no answer", |failure| failure.what.as_str());
         Some(format!(
             "the group has switched, but writes could not be enabled on the {} of job {} ({why}); \
              restore that server, and Sterna enables them; if it is permanently lost, see \
@@ -134,7 +134,9 @@ impl State {
             ));
         }
         // A dry run does not use up an attempt number.
-        let round = attempts().map(|it| it.round + u32::from(!it.dry_run)).max();
+        let round = attempts()
+            .map(|attempt| attempt.round + u32::from(!attempt.dry_run))
+            .max();
         self.for_all_members(&members, |state, id| {
             state.start_attempt(id, round.unwrap_or(1), to, dry_run, switch.clone())
         })
@@ -144,7 +146,7 @@ impl State {
     /// share a change log, so each commit on the old side would otherwise cost one commit per member.
     pub fn deferred_checkpoints(&self) -> BTreeSet<JobId> {
         self.active_jobs()
-            .filter(|(_, job)| job.group().is_some_and(|it| it.members.len() > 1))
+            .filter(|(_, job)| job.group().is_some_and(|group| group.members.len() > 1))
             .filter_map(|(_, job)| job.attempt())
             .filter(|attempt| attempt.step < CutoverStep::Draining)
             .map(|attempt| attempt.stream)
@@ -196,7 +198,9 @@ impl State {
     /// Returns whether the job's attempt is past `step`, or waits only for the other members.
     pub(crate) fn has_finished_step(&self, id: JobId, step: CutoverStep) -> bool {
         let current = self.jobs[&id].cutover_step();
-        current.is_none_or(|it| it > step || (it == step && self.next_step(id).is_some()))
+        current.is_none_or(|current| {
+            current > step || (current == step && self.next_step(id).is_some())
+        })
     }
 
     /// Returns whether the job must stay at its step until other members have finished it.

@@ -124,7 +124,7 @@ impl State {
         if job.is_resyncing() {
             let tables = self
                 .describe_unsynced_tables(stream)
-                .map_or(String::new(), |it| format!("; {it}"));
+                .map_or(String::new(), |tables| format!("; {tables}"));
             return Err(wrong_state(format!(
                 "a table sync or resync is in progress; wait for it to finish{tables}"
             )));
@@ -191,7 +191,7 @@ impl State {
             job.needs_late_write_check()
                 && job
                     .attempt()
-                    .is_some_and(|it| now.since(it.step_since) > valid_ms)
+                    .is_some_and(|attempt| now.since(attempt.step_since) > valid_ms)
         }));
         if outdated.is_empty() {
             for member in members {

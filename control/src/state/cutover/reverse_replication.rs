@@ -229,9 +229,9 @@ impl Job {
     /// Stops excluding the retained tables that CDC reports as new, because they have changed.
     pub(crate) fn select_changed_retained_tables(&mut self, new_tables: &BTreeSet<String>) {
         let retained = &mut self.alterations.retained_tables;
-        for table in retained.extract_if(.., |it| new_tables.contains(&it.name)) {
+        for table in retained.extract_if(.., |table| new_tables.contains(&table.name)) {
             let pattern = exact_pattern(&table.name);
-            self.spec.exclude.retain(|it| *it != pattern);
+            self.spec.exclude.retain(|other| *other != pattern);
             self.revision += 1;
         }
     }

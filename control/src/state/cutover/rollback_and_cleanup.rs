@@ -298,7 +298,7 @@ impl Job {
                 .iter()
                 .any(|plan| plan.strategy.scopes_write_blocks);
         // The rollback of a dry run drops no background task, so none needs to be replaced.
-        if let Some(attempt) = self.attempt().filter(|it| is_due && !it.dry_run) {
+        if let Some(attempt) = self.attempt().filter(|attempt| is_due && !attempt.dry_run) {
             let side = self.active_side();
             let mut task = self.cutover_task(attempt, CutoverOperation::Disarm { side });
             task.held = true;

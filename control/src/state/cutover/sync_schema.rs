@@ -143,7 +143,9 @@ impl State {
     /// Updates the plan of a job that was cut over with the tables that its replication job has since
     /// added, altered or seen dropped. Write blocks and the next replication job use that plan.
     pub(super) fn adopt_mirrored_tables(&mut self, id: JobId) {
-        let Some((stream, mirror)) = self.stream_of(id).filter(|(_, it)| it.spec.reverses_ddl())
+        let Some((stream, mirror)) = self
+            .stream_of(id)
+            .filter(|(_, mirror)| mirror.spec.reverses_ddl())
         else {
             return;
         };
@@ -160,7 +162,7 @@ impl State {
             let is_altered = mirror
                 .followed
                 .iter()
-                .any(|it| it.altered.contains_key(&mirrored_no));
+                .any(|followed| followed.altered.contains_key(&mirrored_no));
             let is_mirrored = mirror.spec.mirrors_schema() && table.rule.is_none();
             // A new table that has taken a former name follows the renamed one.
             let former = mirror.alterations.former_names.get(&mirrored_no);
@@ -231,7 +233,7 @@ fn as_planned_forward(table: &TablePlan, active: Side, known: Option<&TablePlan>
     if active == Side::Target {
         std::mem::swap(&mut table.source, &mut table.target);
         // The target's definition does not show the source's storage engine.
-        table.source.non_transactional = known.is_some_and(|it| it.source.non_transactional);
+        table.source.non_transactional = known.is_some_and(|known| known.source.non_transactional);
         // Its foreign keys may reference renamed tables.
         if let Some(shaped) = &mut table.shaped {
             TableSchema::clone_from(shaped, &table.target);
@@ -246,7 +248,11 @@ impl Job {
         let reverse = self.spec.reverse.as_ref().filter(|_| {
             self.spec.translates_schema() || (self.spec.mirrors_schema() && table.rule.is_some())
         });
-        table_on_side(table, reverse.map_or(Side::Source, |it| it.feeds.other())).full_name()
+        table_on_side(
+            table,
+            reverse.map_or(Side::Source, |reverse| reverse.feeds.other()),
+        )
+        .full_name()
     }
 
     /// Adds an index task for each altered table. Returns false if there is none.

@@ -47,7 +47,9 @@ impl State {
             let check = failed(format!("the last verification found {flaw}"))
                 .fix("-- if it still finds differences, correct them and verify again");
             let differences = verification.blocking_differences(job);
-            let names = differences.map(|it| it.object.as_str()).collect();
+            let names = differences
+                .map(|difference| difference.object.as_str())
+                .collect();
             return stream
                 .reload_fix(&names)
                 .into_iter()
@@ -75,7 +77,7 @@ impl State {
     /// blocked, unless it lacks a recent verification.
     pub(super) fn share_verified_tables(&mut self, id: JobId, stream: JobId) {
         let job = &self.jobs[&id];
-        let Some(group) = job.group().filter(|it| it.members.len() > 1) else {
+        let Some(group) = job.group().filter(|group| group.members.len() > 1) else {
             return;
         };
         let share = CUTOVER_VERIFY_TABLES
@@ -239,7 +241,7 @@ impl Job {
     fn table_sizes(&self) -> Vec<(u64, u32)> {
         let tables = self.plan.iter().flat_map(|plan| &plan.tables);
         let totals = (0u32..).zip(tables.zip(&self.totals));
-        let members = self.group().map_or(1, |it| it.members.len() as u64);
+        let members = self.group().map_or(1, |group| group.members.len() as u64);
         let size = |table: &TablePlan, bytes: u64| {
             table
                 .source

@@ -121,7 +121,9 @@ impl Job {
             ),
         ] {
             if !includes_hosts(&old.url, &new.url) {
-                *pinned = pinned.take().and_then(|it| pin_for_new_host(new, &it));
+                *pinned = pinned
+                    .take()
+                    .and_then(|pinned| pin_for_new_host(new, &pinned));
                 *is_changed = true;
                 self.outage = None;
             }

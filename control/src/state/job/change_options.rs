@@ -158,12 +158,12 @@ impl Job {
         let objects = plan
             .objects
             .iter()
-            .chain(plan.ported.iter().map(|it| &it.source));
+            .chain(plan.ported.iter().map(|ported| &ported.source));
         let matched = BTreeSet::from_iter(objects.filter_map(|object| spec.excluding(object)));
         let mut added = spec
             .exclude
             .iter()
-            .filter(|it| !self.spec.exclude.contains(it));
+            .filter(|pattern| !self.spec.exclude.contains(pattern));
         let mut names = plan.tables.iter().map(|table| table.source.full_name());
         added.all(|pattern| matched.contains(pattern.as_str()))
             && names.all(|name| spec.excludes(&name) == self.spec.excludes(&name))
@@ -196,7 +196,10 @@ impl Job {
     /// Returns the include patterns of `spec` that the job does not have yet.
     fn added_patterns(&self, spec: &JobSpec) -> Vec<String> {
         let known: BTreeSet<&String> = self.spec.include.iter().collect();
-        let added = spec.include.iter().filter(|it| !known.contains(it));
+        let added = spec
+            .include
+            .iter()
+            .filter(|pattern| !known.contains(pattern));
         added.cloned().collect()
     }
 
@@ -281,7 +284,7 @@ impl Job {
                 let mut names = plan
                     .tables
                     .iter()
-                    .flat_map(|it| [it.source.full_name(), it.target.full_name()]);
+                    .flat_map(|table| [table.source.full_name(), table.target.full_name()]);
                 let is_in_time = (is_copied && self.is_followed())
                     || (self.phase() == Phase::CutOver
                         && (can_translate_schema(spec, plan) || spec.is_sharded())

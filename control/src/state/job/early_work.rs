@@ -307,7 +307,7 @@ impl Job {
             && self
                 .followed
                 .iter()
-                .any(|it| !it.altered.contains_key(&table));
+                .any(|followed| !followed.altered.contains_key(&table));
         let target = self.early.horizons.get(&table).filter(|_| is_valid)?;
         Some((self.mark.clone()?, target.clone()))
     }

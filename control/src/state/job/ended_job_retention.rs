@@ -138,11 +138,12 @@ impl State {
     /// together, and the verification that a member's cutover needs is kept.
     fn choose_evicted(&self, candidates: &[JobId], count: usize) -> BTreeSet<JobId> {
         let is_needed = |job: &Job| {
-            let stream = self
-                .active_jobs()
-                .find(|(_, it)| it.group().is_some() && job.verified_cdc_job() == Some(&it.uid));
-            let last =
-                stream.and_then(|(id, it)| self.last_full_verification(it.parent().unwrap_or(id)));
+            let stream = self.active_jobs().find(|(_, other)| {
+                other.group().is_some() && job.verified_cdc_job() == Some(&other.uid)
+            });
+            let last = stream.and_then(|(id, stream)| {
+                self.last_full_verification(stream.parent().unwrap_or(id))
+            });
             last.is_some_and(|last| last.uid == job.uid)
         };
         let mut evicted = BTreeSet::new();
@@ -151,7 +152,9 @@ impl State {
                 break;
             }
             let members = self.members_with(*id);
-            if members.iter().all(|it| candidates.contains(it)) && !is_needed(&self.jobs[id]) {
+            if members.iter().all(|member| candidates.contains(member))
+                && !is_needed(&self.jobs[id])
+            {
                 evicted.extend(members);
             }
         }

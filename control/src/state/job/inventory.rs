@@ -17,7 +17,10 @@ impl Job {
     /// Returns what the job migrates, excludes and omits. Every report and verdict uses this list.
     pub fn inventory(&self) -> Inventory {
         let mut inventory = self.settled_inventory();
-        let missing = self.changed.iter().filter(|it| it.expected.is_some());
+        let missing = self
+            .changed
+            .iter()
+            .filter(|difference| difference.expected.is_some());
         inventory.extend(missing.map(|change| {
             let name = if change.name.is_empty() || change.name == change.object {
                 change.object.clone()

@@ -299,7 +299,7 @@ impl State {
         }
         let job = self.existing_job(id);
         // Users read only the report of the parent job.
-        if let Some(parent) = job.spec.reverse.as_ref().map(|it| it.of)
+        if let Some(parent) = job.spec.reverse.as_ref().map(|reverse| reverse.of)
             && let Some(items) = job.late_items.remove(super::inventory::CLEANUP_ITEMS)
             && let Some(parent) = self.jobs.get_mut(&parent)
         {

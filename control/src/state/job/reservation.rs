@@ -70,7 +70,8 @@ impl Job {
     }
 
     fn is_admitted(&self) -> bool {
-        self.membership.is_some_and(|it| it.is_admitted)
+        self.membership
+            .is_some_and(|membership| membership.is_admitted)
             || self
                 .units
                 .live_tasks()

@@ -203,11 +203,14 @@ impl Job {
         });
         let refusal = self.check_deletions((0..).map(TableNo).zip(totals)).err();
         let mut notes = Vec::from_iter(
-            refusal.map(|it| format!("{}; this requires --allow-mass-delete", it.what)),
+            refusal.map(|refusal| format!("{}; this requires --allow-mass-delete", refusal.what)),
         );
         if matches!(self.spec.preview, Some(RewritePreview::Resync(_))) {
-            let altered = self.changed.iter().filter(|it| it.kind == "column");
-            let altered = BTreeSet::from_iter(altered.map(|it| &it.object));
+            let altered = self
+                .changed
+                .iter()
+                .filter(|difference| difference.kind == "column");
+            let altered = BTreeSet::from_iter(altered.map(|difference| &difference.object));
             notes.extend(altered.into_iter().map(|table| format!(
                 "the columns of {table} differ; if the source has altered the table, the resync needs a \
                  reload, which drops the columns that only the target has"

@@ -76,8 +76,11 @@ impl Job {
         self.sync_queue.in_a_row = 0;
         self.tables.record(no, TableEvent::Altered);
         let alterations = &mut *self.alterations;
-        let stored = self.followed.as_ref().and_then(|it| it.altered.get(&no));
-        let is_reloaded = stored.is_some_and(|it| it.split == TableSplit::Elsewhere);
+        let stored = self
+            .followed
+            .as_ref()
+            .and_then(|followed| followed.altered.get(&no));
+        let is_reloaded = stored.is_some_and(|stored| stored.split == TableSplit::Elsewhere);
         alterations.counts.altered += u64::from(!is_reloaded);
         alterations.is_late |=
             self.checkpoints_when_idle && on_source.changes.iter().any(redefines);

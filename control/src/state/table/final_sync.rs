@@ -50,8 +50,8 @@ impl Job {
     pub(crate) fn add_postponed_foreign_keys(&mut self) -> bool {
         let tables = if self.is_cutting_over() {
             // The cutover's own tasks add the other keys.
-            self.present_tables(|it| {
-                &it.tables_with_keys_after_sync() - &it.tables_with_cutover_keys()
+            self.present_tables(|plan| {
+                &plan.tables_with_keys_after_sync() - &plan.tables_with_cutover_keys()
             })
         } else {
             self.present_tables(Plan::tables_with_postponed_keys)

@@ -100,10 +100,12 @@ impl State {
         };
         let reload = self.reload_of(id).map(|(_, reload)| reload);
         let mut reloaded = reload
-            .map(|it| job.tables_reloaded_by(it))
+            .map(|reload| job.tables_reloaded_by(reload))
             .unwrap_or_default();
         // Until they are inspected, added tables are known only by their patterns.
-        if let Some(reload) = reload.filter(|it| reloaded.is_empty() && it.ending().is_none()) {
+        if let Some(reload) =
+            reload.filter(|reload| reloaded.is_empty() && reload.ending().is_none())
+        {
             reloaded.extend(reload.spec.include.iter().cloned());
         }
         let mut new = &job.tables.new | &reloaded;
@@ -161,7 +163,7 @@ impl State {
         let tables = self.unsynced_tables(id);
         let shown = tables.iter().take(NAMES_MAX);
         let mut names =
-            Vec::from_iter(shown.map(|it| format!("{} ({})", it.name, it.state.name())));
+            Vec::from_iter(shown.map(|table| format!("{} ({})", table.name, table.state.name())));
         if tables.len() > NAMES_MAX {
             names.push(format!("and {} more", tables.len() - NAMES_MAX));
         }
@@ -221,7 +223,7 @@ impl Job {
     pub(crate) fn can_sync(&self, table: TableNo) -> bool {
         self.plan.iter().any(|plan| {
             let planned = plan.tables.get(table.0 as usize);
-            planned.is_some_and(|it| plan.can_sync(&self.spec, it))
+            planned.is_some_and(|planned| plan.can_sync(&self.spec, planned))
         })
     }
 }

@@ -68,7 +68,11 @@ impl State {
             _ => job.spec.overrides.merge(overrides),
         }
         // Repeat the reloads that the safeguards of an earlier resync have stopped.
-        let stopped = job.reloads.failed.iter().filter(|(_, it)| is_safeguard(it));
+        let stopped = job
+            .reloads
+            .failed
+            .iter()
+            .filter(|(_, failure)| is_safeguard(failure));
         let patterns = stopped.map(|(table, _)| exact_pattern(table)).collect();
         job.reloads.queue(patterns);
         job.revision += 1;
@@ -149,7 +153,10 @@ impl Job {
     pub(crate) fn source_origin(&self, is_automatic: bool) -> Option<SourceOrigin> {
         Some(SourceOrigin {
             start: self.secured.clone()?,
-            server: self.servers.as_ref().and_then(|it| it.source.clone()),
+            server: self
+                .servers
+                .as_ref()
+                .and_then(|servers| servers.source.clone()),
             is_after_cutover: self.spec.reverse.is_some(),
             is_automatic,
         })

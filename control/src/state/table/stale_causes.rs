@@ -34,7 +34,10 @@ impl State {
         {
             return false;
         }
-        let (code, why) = (job.failure().map(|it| it.code), "a reload was requested");
+        let (code, why) = (
+            job.failure().map(|failure| failure.code),
+            "a reload was requested",
+        );
         let Some(rest) = job.sync_instead_of_reload(patterns, code, why) else {
             return false;
         };
@@ -98,7 +101,10 @@ impl Job {
         let is_about_rows =
             matches!(code, Some(Code::ReplayMismatch | Code::LogUnusable)) && !self.is_resyncing();
         let spec = self.spec_with_includes(patterns);
-        let mut names = spec.choose(plan.source.engine, plan.tables.iter().map(|it| &it.source));
+        let mut names = spec.choose(
+            plan.source.engine,
+            plan.tables.iter().map(|table| &table.source),
+        );
         let matched = names.len();
         for (no, table) in (0u32..).map(TableNo).zip(&plan.tables) {
             let name = table.source.full_name();
@@ -237,8 +243,8 @@ impl Job {
     /// Records in the plan what CDC has found out about cascades, so that one sync suffices.
     pub(super) fn revise_cascades(&mut self) {
         use StaleCause::{CascadeConflict, ChangedCascade, UntracedCascade};
-        let [untraced, changed, conflicting] =
-            [UntracedCascade, ChangedCascade, CascadeConflict].map(|it| self.reported_stale(it));
+        let [untraced, changed, conflicting] = [UntracedCascade, ChangedCascade, CascadeConflict]
+            .map(|cause| self.reported_stale(cause));
         if !(untraced.is_empty() && changed.is_empty() && conflicting.is_empty()) {
             let children = self.plan.as_ref().map(|plan| plan.source_names(untraced));
             self.add_untraced_children(children);
@@ -249,7 +255,7 @@ impl Job {
     pub(super) fn record_excluded_parents(&mut self) {
         let plan = self.plan.as_ref();
         let children = plan
-            .filter(|it| it.strategy.untraced_children.is_some())
+            .filter(|plan| plan.strategy.untraced_children.is_some())
             .map(|plan| {
                 let (excluded, cascades) = (self.excluded(), Cascades::of(&plan.tables));
                 let keys = cascades
@@ -258,6 +264,6 @@ impl Job {
                     .filter(|key| excluded.contains_key(&key.parent));
                 plan.source_names(keys.map(|key| key.child))
             });
-        self.add_untraced_children(children.filter(|it| !it.is_empty()));
+        self.add_untraced_children(children.filter(|children| !children.is_empty()));
     }
 }

@@ -352,11 +352,11 @@ impl Job {
                 self.reloads
                     .failed
                     .get(*other)
-                    .is_some_and(|it| it.what == why.what)
+                    .is_some_and(|failure| failure.what == why.what)
             };
             let mut retried = self.with_suspended_parents(name);
             for other in names.clone().filter(failed_alike).take(NAMES_MAX) {
-                if !retried.iter().any(|it| it == other) {
+                if !retried.iter().any(|name| name == other) {
                     retried.push(other.to_owned());
                 }
             }
@@ -365,7 +365,7 @@ impl Job {
             // After a cutover, only a new table that cannot be translated can be excluded.
             let may_exclude = self.spec.reverse.is_none()
                 || (self.spec.translates_schema() && self.tables.new.contains(name));
-            remedies.retain(|it| may_exclude || it.kind() != StepKind::ExcludeTable);
+            remedies.retain(|remedy| may_exclude || remedy.kind() != StepKind::ExcludeTable);
             return remedies;
         }
         let names: Vec<&str> = names.take(NAMES_MAX).collect();

@@ -45,7 +45,7 @@ impl Job {
         let resync = self
             .resync
             .as_deref()
-            .filter(|it| it.mode != SyncMode::NoReplay)?;
+            .filter(|resync| resync.mode != SyncMode::NoReplay)?;
         let pending = match resync.step {
             ResyncStep::Starting => 0,
             _ => resync.pending.len() as u32,
@@ -104,13 +104,15 @@ impl Job {
 
     fn finished_work(&self) -> FinishedWork {
         let reported = self.followed.as_ref();
-        let swap = reported.and_then(|it| it.joining.as_deref());
+        let swap = reported.and_then(|checkpoint| checkpoint.joining.as_deref());
         FinishedWork {
             sealed: self.sync_queue.sealed,
-            position: reported.map(|it| it.position.order).unwrap_or_default(),
+            position: reported
+                .map(|checkpoint| checkpoint.position.order)
+                .unwrap_or_default(),
             swapped: swap
-                .filter(|it| it.tables.is_empty())
-                .map(|it| it.job.clone()),
+                .filter(|swap| swap.tables.is_empty())
+                .map(|swap| swap.job.clone()),
         }
     }
 
@@ -124,7 +126,7 @@ impl Job {
     pub(crate) fn rewrite_overrides(&self) -> RewriteOverrides {
         let Some(sync) = self
             .running_sync()
-            .filter(|it| it.mode != SyncMode::NewPosition && self.spec.purpose.is_migration())
+            .filter(|sync| sync.mode != SyncMode::NewPosition && self.spec.purpose.is_migration())
         else {
             return self.spec.overrides;
         };
@@ -145,7 +147,7 @@ impl Job {
         self.revise_cascades();
         let interrupts = self.sync_mode() == Some(mode);
         let keeps_ledger =
-            mode != SyncMode::NewPosition && self.resync.iter().all(|it| it.keeps_ledger);
+            mode != SyncMode::NewPosition && self.resync.iter().all(|resync| resync.keeps_ledger);
         let previous = *self.resync.take().unwrap_or_default();
         let mut request = previous.request;
         let mut overrides = previous.overrides.filter(|_| interrupts);

@@ -40,7 +40,11 @@ impl Job {
 
     /// Returns the lanes of the parts that were assigned to a worker but never finished, in order.
     pub(super) fn abandoned_lanes(&self) -> Vec<u32> {
-        let is_pending = |lane: &u32| self.resync.iter().any(|it| it.pending.contains_key(lane));
+        let is_pending = |lane: &u32| {
+            self.resync
+                .iter()
+                .any(|resync| resync.pending.contains_key(lane))
+        };
         let assigned = self
             .units
             .task_list()
@@ -88,9 +92,9 @@ impl Job {
             let ranges = requested.get(name.as_str()).filter(|all| {
                 scope.cause(no) == Some(StaleCause::Requested)
                     && (!is_keyless || scope.mode == SyncMode::NoReplay)
-                    && all
-                        .iter()
-                        .all(|it| !it.key.columns.is_empty() && !it.ranges.is_empty())
+                    && all.iter().all(|request| {
+                        !request.key.columns.is_empty() && !request.ranges.is_empty()
+                    })
             });
             if let Some(ranges) = ranges {
                 for TableRange { key, ranges, .. } in ranges {
@@ -206,7 +210,12 @@ impl Job {
         if let Some(findings) = self.kind.findings_mut() {
             findings.record_repaired_rows(part.table, rows);
         }
-        if self.sync_queue.outcome.iter().any(|it| !it.is_finished) {
+        if self
+            .sync_queue
+            .outcome
+            .iter()
+            .any(|outcome| !outcome.is_finished)
+        {
             *self.sync_queue.repaired.entry(part.table).or_default() += rows;
         }
     }

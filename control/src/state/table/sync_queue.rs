@@ -31,7 +31,7 @@ impl State {
             .check_sync_request(&request)
             .map_err(Rejected::Refused)?;
         let has_failed = job.phase() == Phase::Failed;
-        let served = job.running_sync().and_then(|it| it.request.as_ref());
+        let served = job.running_sync().and_then(|sync| sync.request.as_ref());
         match job.sync_queue.request.as_ref().or(served) {
             // A retry of a request whose response was lost.
             Some(pending) if *pending == request => {}
@@ -260,7 +260,7 @@ impl Job {
             let partial = request
                 .ranges
                 .iter()
-                .find(|it| !request.only.is_empty() || !it.keys.is_empty());
+                .find(|range| !request.only.is_empty() || !range.keys.is_empty());
             if let Some(range) = partial {
                 let what = "the job has failed while catching up, so it can sync only whole tables";
                 let reload = self.spec.reload_remedy(&range.table);

@@ -59,7 +59,10 @@ impl State {
         let (Some(plan), Some(checkpoint), true) = (
             &old.plan,
             &old.followed,
-            old.spec.reverse.iter().any(|it| it.feeds.is_source()),
+            old.spec
+                .reverse
+                .iter()
+                .any(|reverse| reverse.feeds.is_source()),
         ) else {
             return;
         };
@@ -69,8 +72,8 @@ impl State {
             .filter_map(|no| plan.tables.get(no.0 as usize));
         let names = BTreeSet::from_iter(
             tables
-                .filter(|it| may_change_values(it))
-                .map(|it| it.target.full_name()),
+                .filter(|table| may_change_values(table))
+                .map(|table| table.target.full_name()),
         );
         let job = self.existing_job(new);
         let Some(plan) = job.plan.clone() else { return };
@@ -161,7 +164,13 @@ impl Job {
              correct or delete the row on the active side",
             suspension.why
         );
-        if self.spec.reverse.iter().any(|it| it.feeds.is_source()) && needs_rounding(table) {
+        if self
+            .spec
+            .reverse
+            .iter()
+            .any(|reverse| reverse.feeds.is_source())
+            && needs_rounding(table)
+        {
             text.push_str(", or add --accept 'reverse-rounding:*' if rounding makes it fit");
         }
         suspension.stale_cause().map(|_| text)

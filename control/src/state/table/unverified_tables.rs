@@ -23,7 +23,7 @@ impl State {
                     continue;
                 };
                 let mut later = self.jobs().filter(|(other, _)| *other > after);
-                let event = match later.any(|(_, it)| it.has_found_equal(job, table)) {
+                let event = match later.any(|(_, verifier)| verifier.has_found_equal(job, table)) {
                     true => TableEvent::Verified,
                     false => TableEvent::Unverified(after.min(JobId(self.next_job))),
                 };
@@ -39,9 +39,13 @@ impl State {
 impl Job {
     /// Marks the tables of the checkpoint's schema changes, except for the `known` changes.
     pub(crate) fn record_unverified_tables(&mut self, known: &[SchemaChange]) {
-        let reported = self.followed.iter().flat_map(|it| &it.schema_changes);
-        let new = reported.filter(|it| !self.spec.target.is_archive() && !known.contains(it));
-        let names = BTreeSet::from_iter(new.flat_map(|it| &it.tables));
+        let reported = self
+            .followed
+            .iter()
+            .flat_map(|checkpoint| &checkpoint.schema_changes);
+        let new =
+            reported.filter(|change| !self.spec.target.is_archive() && !known.contains(change));
+        let names = BTreeSet::from_iter(new.flat_map(|change| &change.tables));
         let Some(plan) = self.plan.as_ref().filter(|_| !names.is_empty()) else {
             return;
         };
@@ -76,9 +80,13 @@ impl Job {
             && options.following.as_ref() == Some(&stream.uid)
             && options.sample_permille.is_none()
             && options.columns.is_empty()
-            && own.tables.iter().zip(self.verdicts()).any(|(it, verdict)| {
-                (&it.source.name, &it.source.schema) == (&source.name, &source.schema)
-                    && verdict.counts.differing() + verdict.counts.in_flight == 0
-            })
+            && own
+                .tables
+                .iter()
+                .zip(self.verdicts())
+                .any(|(table, verdict)| {
+                    (&table.source.name, &table.source.schema) == (&source.name, &source.schema)
+                        && verdict.counts.differing() + verdict.counts.in_flight == 0
+                })
     }
 }

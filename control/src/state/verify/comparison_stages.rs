@@ -86,7 +86,8 @@ impl Job {
     /// Starts the next step of a repair job: sync, keys, comparison. Returns false once all are done.
     fn add_repair_step(&mut self) -> bool {
         if self.resync.is_none() {
-            let names = BTreeSet::from_iter(self.requested_ranges().iter().map(|it| &it.table));
+            let names =
+                BTreeSet::from_iter(self.requested_ranges().iter().map(|range| &range.table));
             let planned = self.plan.iter().flat_map(|plan| &plan.tables);
             let tables: Vec<TableNo> = (0u32..)
                 .zip(planned)

@@ -127,7 +127,10 @@ impl Job {
         };
         let at = StartPosition { position, identity };
         let is_single_scan = self.table_horizons(table).is_some()
-            && self.throttled.iter().all(|it| it.reasons.is_empty())
+            && self
+                .throttled
+                .iter()
+                .all(|throttle| throttle.reasons.is_empty())
             && self
                 .plan
                 .iter()
@@ -265,8 +268,10 @@ impl Job {
         let precedes_switch = self.is_cutting_over() || self.spec.mirrors_schema();
         if let Some(plan) = self.plan.as_ref().filter(|_| precedes_switch) {
             let later = plan.source_names(plan.tables_with_postponed_keys());
-            changed.retain(|it| {
-                it.kind != "foreign_key" || it.found.is_some() || !later.contains(&it.object)
+            changed.retain(|change| {
+                change.kind != "foreign_key"
+                    || change.found.is_some()
+                    || !later.contains(&change.object)
             });
         }
         self.changed = changed;

@@ -31,7 +31,12 @@ impl Job {
         };
         for (no, counted) in self.nulls.source.clone() {
             let found = self.nulls.target.get(&no).copied().unwrap_or_default();
-            if found == counted || !self.totals.get(no.0 as usize).is_some_and(|it| it.verified) {
+            if found == counted
+                || !self
+                    .totals
+                    .get(no.0 as usize)
+                    .is_some_and(|totals| totals.verified)
+            {
                 continue;
             }
             if self.is_followed() {

@@ -89,7 +89,7 @@ impl RepairOwner {
             .map(TableNo)
             .zip(job.plan.iter().flat_map(|plan| &plan.tables));
         let planned =
-            BTreeMap::from_iter(planned.map(|(no, it)| (it.source.full_name(), (no, it))));
+            BTreeMap::from_iter(planned.map(|(no, table)| (table.source.full_name(), (no, table))));
         let names = BTreeSet::from_iter(options.ranges.iter().map(|range| &range.table));
         // A repair without ranges concerns the definitions of all tables.
         self.writes_tables =

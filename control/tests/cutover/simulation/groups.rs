@@ -158,8 +158,9 @@ impl CutoverWorld {
             return;
         }
         let side = self.active_side();
-        let blocked = self.on_each_member(|it| {
-            it.database(side)
+        let blocked = self.on_each_member(|member| {
+            member
+                .database(side)
                 .write_block
                 .is_some_and(|block| block.closed)
         });
@@ -168,10 +169,14 @@ impl CutoverWorld {
             .into_iter()
             .zip(&blocked)
             .any(|(id, blocked)| {
-                let attempt = self.model.state.job(id).and_then(|it| it.attempt());
+                let attempt = self.model.state.job(id).and_then(|job| job.attempt());
                 *blocked
-                    && !attempt
-                        .is_some_and(|it| it.found.iter().any(|it| it.name == "writes-enabled"))
+                    && !attempt.is_some_and(|attempt| {
+                        attempt
+                            .found
+                            .iter()
+                            .any(|check| check.name == "writes-enabled")
+                    })
             });
         let is_early = match task {
             TaskKind::Drain(_) => blocked.contains(&false),
@@ -199,7 +204,7 @@ impl CutoverWorld {
     }
 
     fn until_all_at(&mut self, step: CutoverStep) {
-        self.until_all(|job| job.attempt().is_some_and(|it| it.step == step));
+        self.until_all(|job| job.attempt().is_some_and(|attempt| attempt.step == step));
     }
 
     fn switch_group(&mut self) -> Result<Applied, Rejected> {
@@ -243,7 +248,7 @@ fn idle_checkpoints_are_deferred_until_the_members_drain() {
     assert_eq!(deferred, world.members());
     world.until_all(|job| {
         job.attempt()
-            .is_some_and(|it| it.step >= CutoverStep::Draining)
+            .is_some_and(|attempt| attempt.step >= CutoverStep::Draining)
     });
     assert!(world.model.state.deferred_checkpoints().is_empty());
 }
@@ -260,15 +265,16 @@ fn one_lost_database_does_not_keep_the_clients_paused() {
         world.switch_group().expect("all members replicate");
         world.until_all_at(CutoverStep::Closing);
         assert!(world.clients_held);
-        world.on_member(member, |it| it.database(side).unreachable = true);
-        world.run_until("release", |it| !it.clients_held);
-        let open = world.on_each_member(|it| it.source.accepts_writes() || it.source.unreachable);
+        world.on_member(member, |member| member.database(side).unreachable = true);
+        world.run_until("release", |world| !world.clients_held);
+        let open = world
+            .on_each_member(|member| member.source.accepts_writes() || member.source.unreachable);
         assert_eq!(
             (open, world.violations.pop()),
             (vec![true; 3], None),
             "{member} {side}"
         );
-        world.on_member(member, |it| it.database(side).unreachable = false);
+        world.on_member(member, |member| member.database(side).unreachable = false);
         world.until_all_at(CutoverStep::Undone);
     }
 }
@@ -278,7 +284,7 @@ fn emergency_failback_needs_all_new_databases_to_be_blocked() {
     let mut world = CutoverWorld::with_server_group();
     world.switch_group().expect("all members replicate");
     world.until_all_at(CutoverStep::Ready);
-    world.on_each_member(|it| it.target.unreachable = true);
+    world.on_each_member(|member| member.target.unreachable = true);
     world.until_all(Job::lacks_new_side);
     world.switch_group().expect("no target accepts writes");
     world.until_all_at(CutoverStep::Done);
@@ -291,17 +297,17 @@ fn a_switch_continues_without_one_lost_new_database() {
         let mut world = CutoverWorld::with_server_group();
         world.switch_group().expect("all members replicate");
         world.until_all_at(CutoverStep::Ready);
-        world.on_member(member, |it| it.target.unreachable = true);
+        world.on_member(member, |member| member.target.unreachable = true);
         world.until_all_at(CutoverStep::Done);
         assert!(!world.active_side().is_source() && !world.clients_held);
         assert!(world.switch_group().is_err());
-        world.on_member(member, |it| it.target.unreachable = false);
+        world.on_member(member, |member| member.target.unreachable = false);
         world.until_all(|job| {
             let mut tasks = job.units.waiting_tasks().chain(job.units.leased_tasks());
             !tasks.any(|(_, task)| matches!(task.kind, TaskKind::Cutover(_)))
         });
         assert_eq!(
-            world.on_each_member(|it| it.target.accepts_writes()),
+            world.on_each_member(|member| member.target.accepts_writes()),
             [true; 3]
         );
     }
@@ -436,7 +442,7 @@ fn verification_progress_covers_all_members() {
         group
             .steps
             .iter()
-            .any(|it| it.permille.is_some() && it.tasks_total >= 3)
+            .any(|step| step.permille.is_some() && step.tasks_total >= 3)
     });
     assert_eq!(world.violations.pop(), None);
 }
@@ -511,7 +517,7 @@ fn members_change_only_before_the_cutover() {
     world.switch_group().expect("all members replicate");
     world.until_all_at(CutoverStep::Done);
     let late = submit(&mut world, &["a", "b", "c", "d", "e"]);
-    assert!(matches!(late, Err(Rejected::Refused(it)) if it.code == Code::OptionFixed));
+    assert!(matches!(late, Err(Rejected::Refused(why)) if why.code == Code::OptionFixed));
     let cancel = Command::SetGroupIntent {
         name: "shop".to_owned(),
         intent: Intent::Cancel,

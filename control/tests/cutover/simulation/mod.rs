@@ -357,9 +357,13 @@ impl CutoverWorld {
                 .job(lease.job)
                 .filter(|job| job.group().is_some());
             let member = job.map_or(JOB, |job| {
-                job.spec.reverse.as_ref().map_or(lease.job, |it| it.of)
+                job.spec
+                    .reverse
+                    .as_ref()
+                    .map_or(lease.job, |reverse| reverse.of)
             });
-            let Some(outcome) = self.on_member(member, |it| it.step_task(lease, &kind, stale))
+            let Some(outcome) =
+                self.on_member(member, |member| member.step_task(lease, &kind, stale))
             else {
                 continue;
             };

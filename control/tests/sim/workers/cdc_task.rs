@@ -167,7 +167,10 @@ impl CdcTask {
             from,
             changes,
             displaces: to == CdcStopPoint::EndOfCopy
-                && checkpoint.resynced.iter().any(|it| it.has_unique_indexes)
+                && checkpoint
+                    .resynced
+                    .iter()
+                    .any(|table| table.has_unique_indexes)
                 && !target.bugs.has(Bug::NoDisplacement),
             checkpoint,
         }

@@ -20,7 +20,7 @@ use crate::shared_context::no_such_job;
 impl AdminService {
     pub(super) async fn submit_members(&self, request: v1::SubmitGroupRequest) -> Reply {
         check_size(
-            request.members.iter().map(|it| it.spec.len()).sum(),
+            request.members.iter().map(|member| member.spec.len()).sum(),
             REPAIR_SPEC_BYTES_MAX,
         )?;
         let mut members = Vec::new();
@@ -29,7 +29,7 @@ impl AdminService {
             if spec
                 .group
                 .as_ref()
-                .is_none_or(|it| it.name != request.group)
+                .is_none_or(|group| group.name != request.group)
             {
                 let what = format!(
                     "job {} is not a member of group {}",
@@ -107,13 +107,13 @@ pub(super) fn list_jobs(state: &State, view: &ClusterView) -> Value {
         };
         list["jobs"][at]["group"] = name.into();
         if names.insert(name)
-            && let Some(it) = status::group_status(state, name, view)
+            && let Some(group) = status::group_status(state, name, view)
         {
-            let members = Vec::from_iter(it.members.iter().map(|member| &member.job));
+            let members = Vec::from_iter(group.members.iter().map(|member| &member.job));
             groups.push(json!({
-                "job": name, "id": it.id, "members": members, "phase": it.phase, "intent": it.intent,
-                "source": it.source, "target": it.target, "partitions": it.partitions,
-                "rows_copied": it.rows_copied, "queued": it.queued, "exit_code": it.exit_code,
+                "job": name, "id": group.id, "members": members, "phase": group.phase, "intent": group.intent,
+                "source": group.source, "target": group.target, "partitions": group.partitions,
+                "rows_copied": group.rows_copied, "queued": group.queued, "exit_code": group.exit_code,
             }));
         }
     }

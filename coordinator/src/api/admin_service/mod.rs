@@ -332,7 +332,7 @@ impl AdminService {
             let command = Command::SetGroupThrottle {
                 name: request.job.clone(),
                 throttle: spec.throttle,
-                before: before.map(|it| it.throttle),
+                before: before.map(|spec| spec.throttle),
             };
             return self.propose_to_group(&request.job, command).await;
         }

@@ -34,7 +34,11 @@ impl AdminService {
         let (mut jobs, mut unknown, mut resumes) = (vec![job], patterns.clone(), false);
         self.shared.consensus.with_state(|state| {
             if is_group {
-                jobs = Vec::from_iter(unfinished_members(state, name).into_iter().map(|it| it.0));
+                jobs = Vec::from_iter(
+                    unfinished_members(state, name)
+                        .into_iter()
+                        .map(|member| member.0),
+                );
             }
             for (_, stream) in jobs.iter().filter_map(|id| state.stream_of(*id)) {
                 unknown = stream.unknown_patterns(&unknown);
@@ -103,7 +107,7 @@ impl AdminService {
             let outcome = self.shared.consensus.with_state(|state| {
                 let job = state.job(reload)?;
                 let refusal = job.failure().cloned();
-                let refusal = refusal.filter(|it| it.code == Code::NoTableMatches);
+                let refusal = refusal.filter(|failure| failure.code == Code::NoTableMatches);
                 if job.plan.is_some() || refusal.is_some() {
                     Some(Some((job.unplanned_patterns(patterns), refusal)))
                 } else {

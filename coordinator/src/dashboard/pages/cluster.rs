@@ -83,7 +83,7 @@ fn coordinators(peers: &[PeerListEntry]) -> Markup {
                     @if peer.state == "leader" { "–" }
                     @else { (or_unknown(peer.last_contact_ms.map(|ms| format_seconds(ms) + " ago"))) }
                 }
-                td { (or_unknown(Some(peer.version.clone()).filter(|it| !it.is_empty()))) }
+                td { (or_unknown(Some(peer.version.clone()).filter(|version| !version.is_empty()))) }
             }
         }
     };
@@ -144,12 +144,12 @@ fn transaction_table(transactions: &[TransactionListEntry], workers: &[WorkerSta
     let headers = ["Transaction", "Job", "State", "Worker", "#Rows"];
     let rows = html! {
         @for transaction in transactions {
-            @let worker = workers.iter().find(|it| Some(it.id) == transaction.worker);
+            @let worker = workers.iter().find(|worker| Some(worker.id) == transaction.worker);
             tr {
                 th scope="row" { code { (transaction.t) } }
                 td { (transaction.job) }
                 td { (badge(Tone::Busy, &transaction.state)) }
-                td { (worker.map_or("none", |it| it.name.as_str())) }
+                td { (worker.map_or("none", |worker| worker.name.as_str())) }
                 td.number { (format_count(transaction.rows)) }
             }
         }

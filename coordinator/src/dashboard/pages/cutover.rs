@@ -37,23 +37,23 @@ pub(crate) fn render(page: &CutoverResource, viewer: Viewer) -> Markup {
         job: &status.job,
     };
     let latest = status.cutover.as_deref();
-    let attempt = latest.and_then(|it| {
-        if it.dry_run {
-            it.last.as_deref()
+    let attempt = latest.and_then(|cutover| {
+        if cutover.dry_run {
+            cutover.last.as_deref()
         } else {
-            Some(it)
+            Some(cutover)
         }
     });
-    let reverse_failure = latest.and_then(|it| it.reverse.as_ref()?.failure.as_ref());
+    let reverse_failure = latest.and_then(|cutover| cutover.reverse.as_ref()?.failure.as_ref());
     html! {
         (group_link(&page.job.summary))
         (assessment_card(&page.job, button_row(&buttons(&page.job, active, commands), viewer)))
-        @if let Some(attempt) = attempt.filter(|it| !it.step.is_over()) { (steps(status, attempt)) }
+        @if let Some(attempt) = attempt.filter(|attempt| !attempt.step.is_over()) { (steps(status, attempt)) }
         .sides {
             (side_card(Side::Source, &status.source, status))
             (side_card(Side::Target, &status.target, status))
         }
-        @if let Some(failure) = latest.and_then(|it| it.failure.as_ref().or(it.tried_again.as_ref())) {
+        @if let Some(failure) = latest.and_then(|cutover| cutover.failure.as_ref().or(cutover.tried_again.as_ref())) {
             (failure_card("Cutover error", failure))
         }
         @if let Some(failure) = reverse_failure { (failure_card("Reverse replication error", failure)) }
@@ -62,8 +62,8 @@ pub(crate) fn render(page: &CutoverResource, viewer: Viewer) -> Markup {
             (downtime_tiles(status, attempt))
             (verification_tile(&page.job.summary))
         }
-        @if !page.checklist.is_empty() { (checklist(page, latest.filter(|it| it.to != active))) }
-        @if let Some(attempt) = attempt.filter(|it| it.step.is_over()) { (steps(status, attempt)) }
+        @if !page.checklist.is_empty() { (checklist(page, latest.filter(|cutover| cutover.to != active))) }
+        @if let Some(attempt) = attempt.filter(|attempt| attempt.step.is_over()) { (steps(status, attempt)) }
         (member_list(&page.job))
     }
 }
@@ -72,9 +72,12 @@ fn buttons(job: &JobResource, active: Side, commands: Commands) -> Vec<ActionBut
     let status = &job.summary.status;
     let button =
         |action, label: &str, effect: &str| ActionButton::for_job(&action, label, effect, commands);
-    let running = status.cutover.as_ref().filter(|it| !it.step.is_over());
+    let running = status
+        .cutover
+        .as_ref()
+        .filter(|cutover| !cutover.step.is_over());
     let mut buttons = Vec::new();
-    if let Some(cutover) = running.filter(|it| !it.dry_run) {
+    if let Some(cutover) = running.filter(|cutover| !cutover.dry_run) {
         if cutover.by_hand.is_some() && cutover.step.is_before_commit() {
             let effect = "You confirm that no application writes to the active side any more.";
             buttons.push(button(JobAction::Stopped {}, "Writers are stopped", effect).primary());
@@ -114,10 +117,10 @@ fn side_card(side: Side, url: &str, status: &JobStatus) -> Markup {
     let observed = match is_active {
         true => status
             .describe_active_side()
-            .map(|it| format!("The active side is the {it}.")),
+            .map(|side| format!("The active side is the {side}.")),
         false => status
             .describe_failback()
-            .map(|it| format!("Failback {it}.")),
+            .map(|state| format!("Failback {state}.")),
     };
     html! {
         section.card.busy[is_active] {
@@ -136,14 +139,17 @@ fn side_card(side: Side, url: &str, status: &JobStatus) -> Markup {
 
 fn downtime_tiles(status: &JobStatus, attempt: Option<&CutoverStatus>) -> Markup {
     const ESTIMATE: &str = "Estimated write downtime";
-    let estimate = status.cutover.as_ref().and_then(|it| it.estimated_stop_ms);
+    let estimate = status
+        .cutover
+        .as_ref()
+        .and_then(|cutover| cutover.estimated_stop_ms);
     html! {
         @match estimate {
             Some(ms) => { (tile(ESTIMATE, &format_seconds(ms), html! { "For the next switch." })) }
             None if status.phase.is_ended() => {}
             None => { (tile(ESTIMATE, "unknown", html! { "Run the checks to estimate it." })) }
         }
-        @if let Some((round, ms)) = attempt.and_then(|it| Some((it.round, it.stopped_ms?))) {
+        @if let Some((round, ms)) = attempt.and_then(|attempt| Some((attempt.round, attempt.stopped_ms?))) {
             (tile("Measured write downtime", &format_seconds(ms), html! { "In attempt " (round) "." }))
         }
     }
@@ -152,10 +158,11 @@ fn downtime_tiles(status: &JobStatus, attempt: Option<&CutoverStatus>) -> Markup
 /// `latest` is the last attempt or dry run, if it was towards the side that is still inactive.
 fn checklist(page: &CutoverResource, latest: Option<&CutoverStatus>) -> Markup {
     let is_live = |check: &&Check| page.checklist.iter().any(|live| live.name == check.name);
-    let checked = latest.into_iter().flat_map(|it| &it.checks);
+    let checked = latest.into_iter().flat_map(|cutover| &cutover.checks);
     let mut checked = Vec::from_iter(checked.filter(|check| !is_live(check)));
     checked.sort_by_key(|check| std::cmp::Reverse(check.grade));
-    let passed = checked.split_off(checked.partition_point(|it| it.grade != CheckOutcome::Passed));
+    let passed =
+        checked.split_off(checked.partition_point(|check| check.grade != CheckOutcome::Passed));
     html! {
         section.card {
             h2 { "Checklist" }
@@ -164,8 +171,8 @@ fn checklist(page: &CutoverResource, latest: Option<&CutoverStatus>) -> Markup {
             p.muted {
                 @match latest {
                     None => { "Not run yet for the next switch. They also run when it starts." }
-                    Some(it) if it.step == CutoverStep::Checking => { "Running now." }
-                    Some(it) => { "As of " (time(it.step_since_ms)) "." }
+                    Some(attempt) if attempt.step == CutoverStep::Checking => { "Running now." }
+                    Some(attempt) => { "As of " (time(attempt.step_since_ms)) "." }
                 }
             }
             ul.checks { @for check in checked { (check_item(check)) } }

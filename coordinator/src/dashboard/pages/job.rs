@@ -36,7 +36,7 @@ pub(crate) fn render(job: &JobResource, viewer: Viewer) -> Markup {
         .summary
         .sync
         .as_ref()
-        .filter(|it| it.is_finished && !status.phase.is_ended());
+        .filter(|sync| sync.is_finished && !status.phase.is_ended());
     html! {
         (route(status))
         @if let Some(parent) = &job.summary.parent {
@@ -45,7 +45,7 @@ pub(crate) fn render(job: &JobResource, viewer: Viewer) -> Markup {
         (group_link(&job.summary))
         (assessment_card(job, button_row(&buttons, viewer)))
         @if let Some(failure) = &status.failure { (failure_card("Error", failure)) }
-        @if let Some(failure) = sync.and_then(|it| it.failure.as_ref()) {
+        @if let Some(failure) = sync.and_then(|sync| sync.failure.as_ref()) {
             (failure_card("The last sync was given up with", failure))
         }
         @if let Some(log) = status.retained_log(job.summary.details.retained_log_bytes) {
@@ -221,7 +221,9 @@ pub(crate) fn verification_tile(job: &JobSummary) -> Markup {
 
 /// Shows the progress of the index builds or the verification, and of their running tasks.
 fn step_card(step: &StepProgress) -> Markup {
-    let bar = |label: &str, permille: Option<u32>| match permille.map(|it| u64::from(it / 10)) {
+    let bar = |label: &str, permille: Option<u32>| match permille
+        .map(|permille| u64::from(permille / 10))
+    {
         Some(percent) => html! { (progress_bar(label, percent)) " " (percent) " %" },
         None => html! { span.muted { "progress unknown" } },
     };
@@ -329,7 +331,7 @@ fn eta_tile(job: &JobResource) -> Markup {
         .summary
         .replication
         .as_ref()
-        .is_some_and(|it| it.in_sync);
+        .is_some_and(|stream| stream.in_sync);
     let (tasks, is_stopped) = (
         status.tasks,
         status.stalled.is_some() || status.intent != Intent::Run,

@@ -83,7 +83,7 @@ pub(crate) fn row(job: &JobResource) -> Markup {
         .summary
         .replication
         .as_ref()
-        .filter(|it| it.lag_ms.is_some() || !has_end);
+        .filter(|stream| stream.lag_ms.is_some() || !has_end);
     let limit = status
         .limited_by
         .as_ref()
@@ -103,7 +103,7 @@ pub(crate) fn row(job: &JobResource) -> Markup {
             }
             td.number { @if let Some(eta) = time_left(job) { (eta) } @else { span.muted { (no_eta) } } }
             td.number {
-                @if let Some(it) = replication { (duration_or_unknown(it.lag_ms)) } @else { span.muted { "–" } }
+                @if let Some(stream) = replication { (duration_or_unknown(stream.lag_ms)) } @else { span.muted { "–" } }
             }
             td.details {
                 (assessment.summary)

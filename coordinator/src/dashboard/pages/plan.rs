@@ -89,11 +89,11 @@ fn column_row(column: &ColumnMapping) -> Markup {
             td { (badge(describe_verdict(column.verdict).0, &word(column.verdict))) }
             td.details {
                 (column.why)
-                @for it in &column.losses {
+                @for risk in &column.losses {
                     .muted.small {
-                        code { (it.loss.code()) } ": " (it.loss.title()) ". "
-                        @if it.accepted {
-                            "Accepted: such a value " (it.loss.accepted()) "."
+                        code { (risk.loss.code()) } ": " (risk.loss.title()) ". "
+                        @if risk.accepted {
+                            "Accepted: such a value " (risk.loss.accepted()) "."
                         } @else {
                             "Such a value stops the job."
                         }

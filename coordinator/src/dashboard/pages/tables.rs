@@ -116,12 +116,12 @@ fn table_row(row: &TableRow, context: &TableContext, viewer: Viewer) -> Markup {
     };
     let differing = row.rows_differing.unwrap_or(0);
     let state = match &row.replication {
-        Some(it) if !it.in_sync => replication_state(it, context),
+        Some(state) if !state.in_sync => replication_state(state, context),
         _ if differing > 0 => html! {
             (badge(Tone::Bad, "differs")) " "
             span.muted.small { (plural(differing, "row")) " when last verified" }
         },
-        Some(it) if context.is_live => replication_state(it, context),
+        Some(state) if context.is_live => replication_state(state, context),
         _ => badge(tone, &word(row.state)),
     };
     let table = &row.table;

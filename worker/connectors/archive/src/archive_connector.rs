@@ -238,7 +238,9 @@ impl ArchiveConnector {
         let mut notes = Notes::default();
         notes.extend(backup.describe_chain());
         notes.extend(backup.describe_deferred_tables());
-        notes.extend(backup.manifest.iter().flat_map(|it| it.notes.clone()));
+        if let Some(manifest) = &backup.manifest {
+            notes.extend(manifest.notes.clone());
+        }
         notes.extend(backup.gaps.check(
             schema,
             spec,

@@ -95,7 +95,7 @@ impl CdcSource for Postgres {
             .list_slots()
             .await?
             .into_iter()
-            .map(|it| it.job)
+            .map(|slot| slot.job)
             .collect())
     }
 }

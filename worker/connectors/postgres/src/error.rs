@@ -392,7 +392,7 @@ fn quotes_an_oid(message: &str) -> bool {
     let quoted = message
         .split('"')
         .nth(1)
-        .and_then(|it| it.parse::<u32>().ok());
+        .and_then(|text| text.parse::<u32>().ok());
     quoted.is_some_and(|oid| oid >= FIRST_USER_OID)
 }
 

@@ -140,7 +140,10 @@ impl SqliteConnector {
         // Skip excluded tables, which may be unreadable because of an application-defined
         // collation.
         let chosen = spec.choose(facts.engine, &tables);
-        for table in tables.iter_mut().filter(|it| chosen.contains(&it.name)) {
+        for table in tables
+            .iter_mut()
+            .filter(|table| chosen.contains(&table.name))
+        {
             let (rows, bytes) = key_sampling::estimate_size(&mut session, table, bytes).await?;
             table.rows_estimate = rows;
             table.bytes_estimate = bytes;

@@ -73,7 +73,9 @@ impl MergedSource<'_> {
                         .then(|| "a missing reference table".to_owned()),
                 };
                 let other = &self.member.members[index];
-                differences.extend(difference.map(|it| format!("from {other} in {name} ({it})")));
+                differences.extend(
+                    difference.map(|difference| format!("from {other} in {name} ({difference})")),
+                );
             }
             if index == 0 || pending.iter().any(|(name, _)| earlier.contains_key(*name)) {
                 compared.push(index);
@@ -84,19 +86,13 @@ impl MergedSource<'_> {
         if differences.is_empty() {
             let tables = Vec::from_iter(own.values());
             checks.extend(self.check_reference_tables(&tables).await?);
+            let engine = self.spec.source.engine();
+            let has_schemas = engine.is_some_and(|engine| engine.facts().has_schemas);
             for index in compared {
                 match Box::pin(self.check_definitions(&own, index)).await {
                     Ok(check) => checks.extend(check),
                     // Only an engine with schemas has row-level security, which must be compared.
-                    Err(error)
-                        if self
-                            .spec
-                            .source
-                            .engine()
-                            .is_some_and(|it| it.facts().has_schemas) =>
-                    {
-                        checks.push(check_not_run(name, end, error));
-                    }
+                    Err(error) if has_schemas => checks.push(check_not_run(name, end, error)),
                     Err(Error { failure, .. }) => {
                         let found = format!("not checked: {}", failure.what);
                         checks.push(Check::warning(
@@ -169,7 +165,7 @@ impl MergedSource<'_> {
                 let (one, other) = (rules_for_writes(table), rules_for_writes(&other));
                 names.extend(
                     one.symmetric_difference(&other)
-                        .map(|(it, _)| format!("{it} of {name}")),
+                        .map(|(rule, _)| format!("{rule} of {name}")),
                 );
             }
         }
@@ -179,13 +175,16 @@ impl MergedSource<'_> {
         if let Some(check) = self.check_row_security(&shared, both, index) {
             return Ok(Some(check));
         }
-        let [one, other] = both.map(|it| {
-            let acting = self.triggers_and_policies(&shared, it);
+        let [one, other] = both.map(|objects| {
+            let acting = self.triggers_and_policies(&shared, objects);
             BTreeSet::from_iter(acting.into_iter().map(SchemaObject::title))
         });
         names.extend(one.symmetric_difference(&other).cloned());
-        let objects =
-            BTreeMap::from_iter(objects.into_iter().map(|it| (it.title(), it.statements)));
+        let objects = BTreeMap::from_iter(
+            objects
+                .into_iter()
+                .map(|object| (object.title(), object.statements)),
+        );
         for object in own_objects {
             // The sources must have different sequences, or their keys would overlap.
             let is_compared = !object.is_state()
@@ -193,7 +192,7 @@ impl MergedSource<'_> {
                 && self.spec.selects_object(&object);
             let differs = objects
                 .get(&object.title())
-                .is_some_and(|it| *it != object.statements);
+                .is_some_and(|statements| *statements != object.statements);
             names.extend((is_compared && differs).then(|| object.title()));
         }
         let (label, names) = (self.member.label(), Vec::from_iter(names));
@@ -224,12 +223,13 @@ impl MergedSource<'_> {
         let [one, other] = objects.map(|objects| {
             let limits = AccessLimits::default().with_row_security(objects, self.spec);
             let mut secured = tables.to_vec();
-            secured.retain(|it| limits.has_row_security(it));
+            secured.retain(|table| limits.has_row_security(table));
             let acting = self.triggers_and_policies(&secured, objects).into_iter();
             // A policy's further statement is its comment.
-            let policies = acting.filter(|it| it.kind == "policy");
-            let policies = policies.map(|it| (it.title(), it.statements.first().cloned()));
-            let enabled = secured.iter().map(|it| (it.full_name(), None));
+            let policies = acting.filter(|object| object.kind == "policy");
+            let policies =
+                policies.map(|policy| (policy.title(), policy.statements.first().cloned()));
+            let enabled = secured.iter().map(|table| (table.full_name(), None));
             BTreeSet::from_iter(enabled.chain(policies))
         });
         let names = one
@@ -262,20 +262,20 @@ impl MergedSource<'_> {
         tables: &[&TableSchema],
         objects: &'a [SchemaObject],
     ) -> Vec<&'a SchemaObject> {
-        let tables = BTreeSet::from_iter(tables.iter().map(|it| it.full_name()));
-        let acting = objects.iter().filter(|it| {
+        let tables = BTreeSet::from_iter(tables.iter().map(|table| table.full_name()));
+        let acting = objects.iter().filter(|object| {
             // An object whose name ends with its table need not list that table in `needs`.
-            let named = it
+            let named = object
                 .name
                 .rsplit_once(" on ")
                 .map(|(_, table)| table.replace('"', ""));
-            ["trigger", "policy", "rule"].contains(&it.kind.as_str())
-                && it
+            ["trigger", "policy", "rule"].contains(&object.kind.as_str())
+                && object
                     .needs
                     .iter()
                     .chain(&named)
                     .any(|name| tables.contains(name))
-                && self.spec.selects_object(it)
+                && self.spec.selects_object(object)
         });
         acting.collect()
     }
@@ -291,14 +291,14 @@ impl MergedSource<'_> {
         };
         let names = Vec::from_iter(
             own.values()
-                .map(|it| naming::target_table_ref(self.spec, it, from, to)),
+                .map(|table| naming::target_table_ref(self.spec, table, from, to)),
         );
         let target = connector::open(&self.spec.target, self.secrets)?;
         let states = target.writable()?.occupied(&names).await?;
         let filled = names
             .iter()
             .zip(states)
-            .filter(|it| it.1 == TargetTableState::HoldsRows);
+            .filter(|occupancy| occupancy.1 == TargetTableState::HoldsRows);
         let filled = Vec::from_iter(filled.map(|(name, _)| name.to_string()));
         let found = format!("the target has rows in {}", format_name_list(&filled));
         let check = Check::failed(
@@ -388,7 +388,7 @@ pub(crate) async fn digest_first_rows(
     let columns = Vec::from_iter(
         table
             .copied_columns()
-            .map(|it| DigestColumn::as_it_is(&it.canonical)),
+            .map(|column| DigestColumn::as_it_is(&column.canonical)),
     );
     let (mut reader, mut digest) = (database.read(request).await?, Digest::default());
     while digest.rows <= rows_max
@@ -401,26 +401,26 @@ pub(crate) async fn digest_first_rows(
 
 /// Returns the name and definition of each default, CHECK constraint and foreign key.
 fn rules_for_writes(table: &TableSchema) -> BTreeSet<(String, String)> {
-    let defaults = table.columns.iter().filter(|it| !it.auto_increment);
-    let defaults = defaults.map(|it| {
+    let defaults = table.columns.iter().filter(|column| !column.auto_increment);
+    let defaults = defaults.map(|column| {
         (
-            format!("the default of {}", it.name),
-            format!("{:?}", it.default),
+            format!("the default of {}", column.name),
+            format!("{:?}", column.default),
         )
     });
     let checks = table
         .checks
         .iter()
-        .map(|it| (format!("CHECK {}", it.name), it.expression.clone()));
-    let keys = table.foreign_keys.iter().map(|it| {
+        .map(|check| (format!("CHECK {}", check.name), check.expression.clone()));
+    let keys = table.foreign_keys.iter().map(|key| {
         let definition = (
-            &it.columns,
-            &it.references_table,
-            &it.on_delete,
-            &it.on_update,
+            &key.columns,
+            &key.references_table,
+            &key.on_delete,
+            &key.on_update,
         );
         (
-            format!("the foreign key on {}", it.columns.join(", ")),
+            format!("the foreign key on {}", key.columns.join(", ")),
             format!("{definition:?}"),
         )
     });
@@ -430,23 +430,23 @@ fn rules_for_writes(table: &TableSchema) -> BTreeSet<(String, String)> {
 /// Names the first column or key that the two tables do not share. The order of columns may differ.
 fn find_difference(one: &TableSchema, other: &TableSchema) -> Option<String> {
     let parts = |table: &TableSchema| {
-        let columns = table.columns.iter().map(|it| {
+        let columns = table.columns.iter().map(|column| {
             let labels =
-                matches!(it.canonical, CanonicalType::Enum { .. }).then_some(&it.canonical);
+                matches!(column.canonical, CanonicalType::Enum { .. }).then_some(&column.canonical);
             let definition = (
-                &it.native_type,
+                &column.native_type,
                 labels,
-                it.nullable,
-                &it.collation,
-                &it.generated,
+                column.nullable,
+                &column.collation,
+                &column.generated,
             );
-            (format!("column {}", it.name), format!("{definition:?}"))
+            (format!("column {}", column.name), format!("{definition:?}"))
         });
-        let unique = table.indexes.iter().filter(|it| it.unique);
-        let unique = unique.map(|it| {
+        let unique = table.indexes.iter().filter(|index| index.unique);
+        let unique = unique.map(|index| {
             (
-                format!("unique key {}", it.name),
-                format!("{:?}", (&it.columns, &it.partial)),
+                format!("unique key {}", index.name),
+                format!("{:?}", (&index.columns, &index.partial)),
             )
         });
         let key = ("primary key".to_owned(), table.primary_key.join(","));

@@ -62,7 +62,7 @@ async fn ensure_distinct_members(members: &[JobSpec], secrets: &Secrets) -> Resu
     let mut earlier: Vec<(&Endpoint, Box<dyn Connector>)> = Vec::new();
     for spec in members
         .iter()
-        .filter(|it| it.fills_shard() || it.is_merged())
+        .filter(|member| member.fills_shard() || member.is_merged())
     {
         let own = if spec.fills_shard() {
             &spec.target
@@ -115,12 +115,16 @@ pub(crate) async fn check_member(spec: &JobSpec, secrets: &Secrets) -> Vec<Check
 
 /// Checks that each server has room for the change streams of all members at once.
 async fn check_streams(members: &[JobSpec], secrets: &Secrets) -> Vec<Check> {
-    let live = Vec::from_iter(members.iter().filter(|it| it.follow == FollowMode::Live));
-    let sources = Vec::from_iter(live.iter().map(|it| &it.source));
+    let live = Vec::from_iter(
+        members
+            .iter()
+            .filter(|member| member.follow == FollowMode::Live),
+    );
+    let sources = Vec::from_iter(live.iter().map(|member| &member.source));
     let targets = Vec::from_iter(
         live.iter()
-            .filter(|it| it.cutover.reverse)
-            .map(|it| &it.target),
+            .filter(|member| member.cutover.reverse)
+            .map(|member| &member.target),
     );
     // Reverse replication starts before the forward streams end, so the counts add up.
     let (mut counts, mut checks) = (BTreeMap::<String, u64>::new(), Vec::new());

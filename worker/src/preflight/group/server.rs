@@ -114,7 +114,7 @@ async fn find_unmatched(
     // A space marks the pattern of an object.
     unmatched
         .exclude
-        .retain(|it| member.is_primary() && !it.contains(' '));
+        .retain(|pattern| member.is_primary() && !pattern.contains(' '));
     let (earlier, from_own) = member
         .members
         .split_at(member.index.min(member.members.len()));

@@ -25,7 +25,7 @@ pub(crate) fn applies(spec: &JobSpec, table: &TableSchema) -> bool {
 
 pub(crate) fn check(spec: &JobSpec, planned: &PlannedCatalog<'_>) -> Option<Check> {
     let tables = &planned.catalog().tables;
-    if !tables.iter().any(|it| applies(spec, &it.schema)) {
+    if !tables.iter().any(|table| applies(spec, &table.schema)) {
         return None;
     }
     let plan = planned.plan()?;

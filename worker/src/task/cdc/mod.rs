@@ -505,7 +505,8 @@ impl<'a> CdcTask<'a> {
     fn has_unreported_plans(&self, buffer: &ApplyBuffer<'_>) -> bool {
         buffer.checkpoint().altered.iter().any(|(no, now)| {
             self.ctx.job.table(*no).is_some_and(|known| {
-                let [old, new] = [known, now].map(|it| it.source.columns.iter().map(|it| &it.name));
+                let [old, new] = [known, now]
+                    .map(|table| table.source.columns.iter().map(|column| &column.name));
                 known.source.place() != now.source.place() || old.ne(new)
             })
         })

@@ -121,8 +121,8 @@ impl CdcProgressReporter {
 /// streams of a group start at the same moment.
 fn poll_offset(ctx: &TaskContext) -> Duration {
     let group = ctx.job.spec.group.as_ref();
-    Duration::from_millis(group.map_or(0, |it| {
-        limits::FOLLOW_LOG_STATE_MS * it.index as u64 / it.members.len() as u64
+    Duration::from_millis(group.map_or(0, |group| {
+        limits::FOLLOW_LOG_STATE_MS * group.index as u64 / group.members.len() as u64
     }))
 }
 

@@ -107,7 +107,7 @@ async fn run_step(
                 sync.new_target.is_some()
                     || sync
                         .cause(*no)
-                        .is_some_and(|it| it != StaleCause::Requested)
+                        .is_some_and(|cause| cause != StaleCause::Requested)
             });
             return Ok(TaskResult::Prepared(outdated));
         }
@@ -188,7 +188,7 @@ async fn hold(ctx: &TaskContext, sync: &SyncContext, from: &StartPosition) -> Re
     let mut schema = SchemaState::parse(&stored.lanes)?;
     schema
         .history
-        .retain(|no, it| it.table_id.is_some() || !resumed.contains(no));
+        .retain(|no, history| history.table_id.is_some() || !resumed.contains(no));
     lanes.push(schema.lane()?);
     session.commit(&lanes).await?;
     Ok(checkpoint)
@@ -327,7 +327,7 @@ async fn start(ctx: &TaskContext, apart: &UnreplicatedTables) -> Result<Recovery
     previous
         .apart
         .aside
-        .retain(|_, it| it.stale_cause().is_none());
+        .retain(|_, suspension| suspension.stale_cause().is_none());
     let suspended: BTreeSet<TableNo> = previous.apart.aside.keys().copied().collect();
     let source = ctx.source()?;
     let mut outdated = changed_tables(ctx, &*source, &suspended).await?;

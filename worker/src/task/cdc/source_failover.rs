@@ -83,7 +83,7 @@ async fn prove(ctx: &TaskContext, task: &FailoverTask) -> Result<String> {
     });
     let sync = ctx.job.sync.as_ref();
     let synced = sync
-        .map(|it| it.stale_tables(&checkpoint))
+        .map(|sync| sync.stale_tables(&checkpoint))
         .unwrap_or_default();
     let resume = later(checkpoint.position, spool::final_end(ctx, &stored).await?);
     // A running sync starts again on the new server, and replaces the positions of its tables.

@@ -160,12 +160,12 @@ struct Page {
 
 impl Page {
     fn new(source: Vec<LargeObject>, target: Vec<LargeObject>, end: u32) -> Page {
-        let limits =
-            [&source, &target].map(|list| list.get(LISTED_MAX - 1).map_or(end, |it| it.number));
+        let limits = [&source, &target]
+            .map(|list| list.get(LISTED_MAX - 1).map_or(end, |object| object.number));
         let end = limits[0].min(limits[1]);
         let [source, target] = [source, target].map(|list| {
-            let within = list.into_iter().filter(|it| it.number <= end);
-            BTreeMap::from_iter(within.map(|it| (it.number, it)))
+            let within = list.into_iter().filter(|object| object.number <= end);
+            BTreeMap::from_iter(within.map(|object| (object.number, object)))
         });
         Page {
             source,
@@ -176,17 +176,17 @@ impl Page {
 
     /// Returns the readable source objects whose contents the target lacks.
     fn outdated(&self) -> BTreeSet<u32> {
-        let differs = |it: &&LargeObject| {
-            it.digest.is_some()
+        let differs = |object: &&LargeObject| {
+            object.digest.is_some()
                 && self
                     .target
-                    .get(&it.number)
-                    .is_none_or(|copy| copy.digest != it.digest)
+                    .get(&object.number)
+                    .is_none_or(|copy| copy.digest != object.digest)
         };
         self.source
             .values()
             .filter(differs)
-            .map(|it| it.number)
+            .map(|object| object.number)
             .collect()
     }
 
@@ -195,7 +195,7 @@ impl Page {
             numbers
                 .iter()
                 .copied()
-                .filter(|it| self.target.contains_key(it)),
+                .filter(|number| self.target.contains_key(number)),
         )
     }
 }
@@ -203,7 +203,7 @@ impl Page {
 fn has_digest(objects: &BTreeMap<u32, LargeObject>, number: u32, digest: &str) -> bool {
     objects
         .get(&number)
-        .is_some_and(|it| it.digest.as_deref() == Some(digest))
+        .is_some_and(|object| object.digest.as_deref() == Some(digest))
 }
 
 struct LargeObjectSync<'a> {
@@ -227,7 +227,7 @@ impl LargeObjectSync<'_> {
         };
         let both = futures::future::try_join(listing, self.writer.list(range));
         let (source, target) = self.ctx.meter.timed(WaitOn::Source, both).await?;
-        if source.iter().any(|it| it.digest.is_none()) {
+        if source.iter().any(|object| object.digest.is_none()) {
             let mut omitted = Inventory::default();
             omitted.extend([unreadable_item()]);
             // A failback must not lose them unnoticed either.
@@ -374,8 +374,9 @@ impl LargeObjectSync<'_> {
         let with_access = spec.grants || spec.target.is_archive();
         let mut differing = Vec::new();
         for (number, copy) in &page.target {
-            if page.source.get(number).is_none_or(|it| {
-                it.digest.is_some() && (it.comment != copy.comment || (with_access && it != copy))
+            if page.source.get(number).is_none_or(|object| {
+                object.digest.is_some()
+                    && (object.comment != copy.comment || (with_access && object != copy))
             }) {
                 differing.push(*number);
             }
@@ -403,7 +404,10 @@ pub(crate) async fn review(
     spec: &JobSpec,
     objects: &mut [SchemaObject],
 ) -> Result<Option<Item>> {
-    let Some(entry) = objects.iter_mut().find(|it| it.kind == LARGE_OBJECT) else {
+    let Some(entry) = objects
+        .iter_mut()
+        .find(|object| object.kind == LARGE_OBJECT)
+    else {
         return Ok(None);
     };
     let is_other_engine = spec.source.engine() != spec.target.engine();
@@ -446,7 +450,7 @@ pub(crate) fn find_referenced(
     tables: &[TableSchema],
     objects: &[SchemaObject],
 ) -> Option<Item> {
-    let entry = objects.iter().find(|it| it.kind == LARGE_OBJECT)?;
+    let entry = objects.iter().find(|object| object.kind == LARGE_OBJECT)?;
     let is_internal = matches!(spec.chain, Some(BackupChainRole::CopiesFor(_)));
     if spec.include.is_empty()
         || spec.large_objects
@@ -459,7 +463,7 @@ pub(crate) fn find_referenced(
         let mut types = table
             .columns
             .iter()
-            .filter_map(|it| it.native_type.rsplit('.').next());
+            .filter_map(|column| column.native_type.rsplit('.').next());
         types.any(|name| ["oid", "lo"].contains(&name.trim_end_matches("[]")))
     })?;
     let note = format!(

@@ -145,7 +145,7 @@ async fn check_new_side(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Che
         let objects = plan
             .objects
             .iter()
-            .filter(|it| it.kind != CONSTRAINT_COMMENT);
+            .filter(|object| object.kind != CONSTRAINT_COMMENT);
         // A mirroring job's plan is as old as the last cutover, and its objects exist already.
         let objects = objects
             .filter(|object| object.stage == ObjectStage::AfterData && !spec.mirrors_schema());

@@ -37,7 +37,7 @@ pub(super) async fn check(
     let present = TableIndex::new(&seen.tables);
     for table in &old.work.tables {
         let current = present.get(&table.schema, &table.name);
-        for key in current.iter().flat_map(|it| &it.foreign_keys) {
+        for key in current.iter().flat_map(|table| &table.foreign_keys) {
             if unreplicated.contains(key.parent().to_string().as_str()) {
                 titles.push(format!("foreign key {} on {}", key.name, table.full_name()));
             }
@@ -67,7 +67,7 @@ fn find_objects(
             missing.extend(longest_word(&table.name));
         }
     }
-    let mut remaining = Vec::from_iter(objects.iter().filter(|it| has_body(it)));
+    let mut remaining = Vec::from_iter(objects.iter().filter(|object| has_body(object)));
     let mut titles = Vec::new();
     while !missing.is_empty() {
         let (users, others): (Vec<&SchemaObject>, Vec<&SchemaObject>) =

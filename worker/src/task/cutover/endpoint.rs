@@ -123,7 +123,7 @@ pub(super) fn write_block_request(
         WorkUnit::Partition(_) => 0,
     };
     let is_delegated =
-        group_of(ctx).is_some_and(|it| it.delegates_write_block(&ctx.job.spec, side));
+        group_of(ctx).is_some_and(|group| group.delegates_write_block(&ctx.job.spec, side));
     WriteBlockRequest {
         job: ctx.job.uid.clone(),
         name: command_name(ctx),
@@ -142,7 +142,7 @@ pub(super) fn write_block_request(
 
 /// Returns whether the primary of the job's group checks, blocks and opens `side` instead.
 pub(super) fn leaves_to_primary(ctx: &TaskContext, side: Side) -> bool {
-    group_of(ctx).is_some_and(|it| it.leaves_to_primary(side))
+    group_of(ctx).is_some_and(|group| group.leaves_to_primary(side))
 }
 
 /// One side of a cutover: its connector and the parameters of its write block.

@@ -332,7 +332,7 @@ async fn finalize_new_side(ctx: &TaskContext, step: &CutoverTask) -> Result<Task
     // Many members keep both servers busy. Consecutive queries then share a pooled session, whereas
     // each concurrent one would start a backend.
     let (children, references, unplanned) =
-        if group_of(ctx).is_some_and(|it| it.has_many_databases()) {
+        if group_of(ctx).is_some_and(|group| group.has_many_databases()) {
             unchanged.await?;
             let found = (children.await?, references.await?, unplanned.await?);
             not_abandoned.await?;

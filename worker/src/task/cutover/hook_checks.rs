@@ -53,7 +53,9 @@ fn attempt(ctx: &TaskContext, step: &CutoverTask) -> Attempt {
 }
 
 fn has_failed(checks: &[Check]) -> bool {
-    checks.iter().any(|it| it.grade == CheckOutcome::Failed)
+    checks
+        .iter()
+        .any(|check| check.grade == CheckOutcome::Failed)
 }
 
 /// Checks each configured hook. Returns nothing if there are no hooks.
@@ -155,7 +157,7 @@ fn inspect_program(argv: &[String]) -> io::Result<bool> {
     let header = read_header(&find_started_file(argv.iter().map(String::as_str))?);
     if let Some(line) = header
         .strip_prefix("#!")
-        .and_then(|it| it.split('\n').next())
+        .and_then(|rest| rest.split('\n').next())
     {
         // Linux passes everything after the interpreter as one argument.
         let blank = [' ', '\t'];
@@ -187,8 +189,8 @@ fn find_started_file<'a>(mut words: impl Iterator<Item = &'a str>) -> io::Result
 fn read_header(path: &Path) -> String {
     let mut bytes = Vec::new();
     if path.is_file() {
-        let _ =
-            std::fs::File::open(path).and_then(|it| it.take(HEADER_BYTES).read_to_end(&mut bytes));
+        let _ = std::fs::File::open(path)
+            .and_then(|file| file.take(HEADER_BYTES).read_to_end(&mut bytes));
     }
     String::from_utf8_lossy(&bytes).into_owned()
 }
@@ -213,7 +215,7 @@ async fn inspect_url(address: &str) -> io::Result<bool> {
     let is_set = |name: &str| std::env::var_os(name).is_some();
     if proxies
         .iter()
-        .any(|it| is_set(it) || is_set(&it.to_uppercase()))
+        .any(|name| is_set(name) || is_set(&name.to_uppercase()))
     {
         return Ok(false);
     }
@@ -241,7 +243,7 @@ mod tests {
     fn only_a_script_that_opts_in_is_called() {
         let shipped = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/switch/pgbouncer");
         let inspect = |argv: &[&str]| {
-            inspect_program(&Vec::from_iter(argv.iter().map(|it| (*it).to_owned()))).ok()
+            inspect_program(&Vec::from_iter(argv.iter().map(|arg| (*arg).to_owned()))).ok()
         };
         assert_eq!(inspect(&[shipped]), Some(true));
         assert_eq!(inspect(&["env", "A=b", shipped]), Some(true));

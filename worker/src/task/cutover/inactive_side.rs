@@ -17,7 +17,10 @@ pub(crate) async fn require_write_block(ctx: &TaskContext) -> Result<()> {
     else {
         return Ok(());
     };
-    if blocks.iter().any(|it| it.job == owner.0 && !it.is_open) {
+    if blocks
+        .iter()
+        .any(|block| block.job == owner.0 && !block.is_open)
+    {
         return Ok(());
     }
     let what = "the inactive side accepts writes: it was unblocked, or lost its write block in a \

@@ -40,7 +40,7 @@ pub(super) async fn run(ctx: &TaskContext, step: &CutoverTask) -> Result<Plan> {
         measurement.record_mirroring(ctx.plan()?, &deployed, inspection_ms);
     }
     let seen = old.connector.source_tables(&ctx.job.spec).await?;
-    let seen = BTreeMap::from_iter(seen.iter().map(|it| (it.full_name(), it)));
+    let seen = BTreeMap::from_iter(seen.iter().map(|table| (table.full_name(), table)));
     let mut current = ctx.plan()?.clone();
     for table in current.tables.iter_mut().map(|table| &mut table.source) {
         // Planning corrects statistics that are too low.

@@ -46,12 +46,12 @@ async fn find_missing_objects(ctx: &TaskContext) -> Result<Vec<String>> {
     let mut objects = ctx.source()?.inspect(Role::Source, &spec).await?.objects;
     let existing = ctx.target()?.inspect(Role::Source, &spec).await?.objects;
     let existing = BTreeSet::from_iter(existing.iter().map(SchemaObject::title));
-    objects.retain(|it| {
-        let is_created = it.kind == SchemaObject::DATABASE && spec.translates_schema();
+    objects.retain(|object| {
+        let is_created = object.kind == SchemaObject::DATABASE && spec.translates_schema();
         !is_created
-            && !it.is_state()
-            && spec.excluding(it).is_none()
-            && !existing.contains(&it.title())
+            && !object.is_state()
+            && spec.excluding(object).is_none()
+            && !existing.contains(&object.title())
     });
     Ok(objects.iter().map(SchemaObject::title).collect())
 }
@@ -101,7 +101,11 @@ pub(super) async fn settle(ctx: &TaskContext) -> Result<()> {
 
 fn is_excluded(spec: &JobSpec, database: &str) -> bool {
     let item = Item::migrated(SchemaObject::DATABASE, database);
-    spec.excludes_database(database) || spec.exclude.iter().any(|it| names_item(it, &item))
+    spec.excludes_database(database)
+        || spec
+            .exclude
+            .iter()
+            .any(|pattern| names_item(pattern, &item))
 }
 
 /// Returns the databases in which the job has created every table.

@@ -259,7 +259,8 @@ async fn check_reverse_replication(
             Err(error) if error.class == ErrorClass::Transient => return Err(error),
             planned => planned.map_err(|error| error.failure),
         };
-        let planned = planned.and_then(|mut it| it.inherit_deferred_tables(plan).map(|()| it));
+        let planned =
+            planned.and_then(|mut planned| planned.inherit_deferred_tables(plan).map(|()| planned));
         named.push(reverse_replication_plan::check_reverse_plan(planned));
     }
     named.extend(check_omitted_columns(&omitted));
@@ -301,12 +302,14 @@ async fn check_same_columns(
             || (step.is_first && spec.drift == DriftMode::Apply && plan.may_rebuild(spec, no));
         for column in &inactive.columns {
             // CDC applies the active side's change before reverse replication is planned.
-            let is_pending =
-                is_altered && to.column(&column.name).is_none_or(|it| !differ(it, column));
+            let is_pending = is_altered
+                && to
+                    .column(&column.name)
+                    .is_none_or(|other| !differ(other, column));
             if !is_pending
                 && active
                     .column(&column.name)
-                    .is_some_and(|it| differ(it, column))
+                    .is_some_and(|other| differ(other, column))
             {
                 names.push(format!("{}.{}", to.full_name(), column.name));
             }
@@ -388,7 +391,11 @@ pub(super) async fn find_target_only_columns(
 }
 
 fn check_omitted_columns(columns: &[TargetOnlyColumn]) -> Option<Check> {
-    let names = Vec::from_iter(columns.iter().map(|it| format!("{}.{}", it.table, it.name)));
+    let names = Vec::from_iter(
+        columns
+            .iter()
+            .map(|column| format!("{}.{}", column.table, column.name)),
+    );
     let found = format!("only the target has {}", format_name_list(&names));
     let check = Check::warning(
         "way-back-columns",

@@ -134,9 +134,9 @@ impl BlockedPair {
     ) -> Result<BlockedPair> {
         let (source, mut at_source) = BlockedSide::list_blocks(spec, secrets, Side::Source).await?;
         let (target, mut at_target) = BlockedSide::list_blocks(spec, secrets, Side::Target).await?;
-        if group.is_some_and(|it| it.delegates_write_block(spec, Side::Source)) {
+        if group.is_some_and(|group| group.delegates_write_block(spec, Side::Source)) {
             at_source.clear();
-        } else if group.is_some_and(|it| it.shared_side() == Some(Side::Target)) {
+        } else if group.is_some_and(|group| group.shared_side() == Some(Side::Target)) {
             // The other blocks belong to the other sources.
             at_target.retain(|block| at_source.iter().any(|own| own.job == block.job));
         }
@@ -205,7 +205,7 @@ impl BlockedJobs {
             (Vec::<BlockedPair>::new(), Vec::new(), Vec::new());
         for spec in jobs {
             let group = spec.group.as_ref();
-            let is_optional = group.is_some_and(|it| it.shared_side().is_none());
+            let is_optional = group.is_some_and(|group| group.shared_side().is_none());
             let pair = match BlockedPair::inspect_member(spec, group, secrets).await {
                 // The database was created after the group had started.
                 Err(error) if is_optional && error.failure.code == Code::NoSuchDatabase => {
@@ -217,7 +217,8 @@ impl BlockedJobs {
                 }
                 pair => pair?,
             };
-            let is_delegated = group.is_some_and(|it| it.delegates_write_block(spec, Side::Source));
+            let is_delegated =
+                group.is_some_and(|group| group.delegates_write_block(spec, Side::Source));
             let owner = pairs.first().filter(|_| is_delegated).unwrap_or(&pair);
             match (&owner.source.block, &pair.target.block) {
                 (None, Some(_)) => open.push(Side::Source),
@@ -245,8 +246,11 @@ impl BlockedJobs {
 
     /// Returns whether a database of the active side rejects writes.
     pub fn is_active_side_blocked(&self) -> bool {
-        self.active
-            .is_some_and(|side| self.pairs.iter().any(|it| it.side(side).block.is_some()))
+        self.active.is_some_and(|side| {
+            self.pairs
+                .iter()
+                .any(|pair| pair.side(side).block.is_some())
+        })
     }
 
     /// Allows writes in every database of the active side. Idempotent.

@@ -41,9 +41,9 @@ impl Retained {
             return Ok(None);
         }
         let old = CutoverEndpoint::open(ctx, step, step.to.other())?;
-        let names = BTreeSet::from_iter(recorded.iter().map(|it| &it.name));
+        let names = BTreeSet::from_iter(recorded.iter().map(|table| &table.name));
         let mut tables = old.connector.source_tables(&ctx.job.spec).await?;
-        tables.retain(|it| names.contains(&it.full_name()));
+        tables.retain(|table| names.contains(&table.full_name()));
         Ok((!tables.is_empty()).then_some(Retained {
             old,
             recorded,

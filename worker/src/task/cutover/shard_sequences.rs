@@ -35,15 +35,15 @@ pub(super) async fn list(ctx: &TaskContext, plan: &Plan, side: Side) -> Result<V
 
 /// Confines the sequences of `side` to the series of that shard, if it is the target of a split.
 pub(super) async fn interleave(ctx: &TaskContext, plan: &Plan, side: Side) -> Result<()> {
-    let series = group_of(ctx).and_then(|it| it.key_series());
+    let series = group_of(ctx).and_then(|group| group.key_series());
     let Some(series) = series.filter(|_| side == Side::Target) else {
         return Ok(());
     };
     let (mut own, originals) =
         tokio::try_join!(list(ctx, plan, side), list(ctx, plan, Side::Source))?;
     let originals = OriginalSequences::new(plan, side, &originals);
-    own.retain(|it| originals.is_migrated(&ctx.job.spec, it));
-    if let Some(denied) = own.iter().find(|it| it.next.is_none()) {
+    own.retain(|sequence| originals.is_migrated(&ctx.job.spec, sequence));
+    if let Some(denied) = own.iter().find(|sequence| sequence.next.is_none()) {
         let what = format!(
             "the account may not interleave sequence {} on the shard",
             denied.name
@@ -51,7 +51,10 @@ pub(super) async fn interleave(ctx: &TaskContext, plan: &Plan, side: Side) -> Re
         let failure = Failure::new(Code::Privileges, what).fix("make the account its owner");
         return Err(Error::refused(failure));
     }
-    let changes = Vec::from_iter(own.iter().filter_map(|it| originals.interleave(it, series)));
+    let changes = Vec::from_iter(
+        own.iter()
+            .filter_map(|sequence| originals.interleave(sequence, series)),
+    );
     if changes.is_empty() {
         return Ok(());
     }
@@ -68,7 +71,8 @@ pub(crate) async fn interleave_at_completion(
     ctx: &TaskContext,
     altered: Option<Arc<Plan>>,
 ) -> Result<()> {
-    if !ctx.job.spec.loads_live_database() || group_of(ctx).and_then(|it| it.key_series()).is_none()
+    if !ctx.job.spec.loads_live_database()
+        || group_of(ctx).and_then(|group| group.key_series()).is_none()
     {
         return Ok(());
     }
@@ -87,10 +91,12 @@ pub(crate) async fn interleave_at_completion(
 /// interleaved. Sterna does not alter those, because the application may be using them.
 pub(crate) async fn watch(ctx: &TaskContext, task: Option<&TaskKind>) -> Infallible {
     let is_cdc = matches!(task, Some(TaskKind::Follow { .. })) && ctx.job.spec.reverse.is_some();
-    let Some(group) = group_of(ctx).filter(|it| is_cdc && it.has_shards()) else {
+    let Some(group) = group_of(ctx).filter(|group| is_cdc && group.has_shards()) else {
         return std::future::pending().await;
     };
-    let is_active = ctx.plan().is_ok_and(|it| it.merges_shard(&ctx.job.spec));
+    let is_active = ctx
+        .plan()
+        .is_ok_and(|plan| plan.merges_shard(&ctx.job.spec));
     let series = group.key_series().filter(|_| is_active);
     loop {
         sleep(*crate::timers::SCHEMA_POLL).await;
@@ -114,9 +120,9 @@ async fn describe_shard(ctx: &TaskContext, series: Option<KeySeries>) -> Result<
 async fn describe_collisions(ctx: &TaskContext, series: KeySeries) -> Result<Option<String>> {
     let (plan, shard) = (ctx.plan()?, ctx.source()?);
     let actual = shard.write_blocker()?.auto_increment_series().await?;
-    if actual.is_some_and(|it| it != (series.offset, series.shards))
+    if actual.is_some_and(|actual| actual != (series.offset, series.shards))
         && !plan.source.engine.facts().is_file
-        && let Some(map) = plan.shard_map().filter(|it| !it.ignore_auto_increment)
+        && let Some(map) = plan.shard_map().filter(|map| !map.ignore_auto_increment)
     {
         let tables = shard.writable()?.schema().definitions().await?;
         if let Some(warning) = describe_shard_counters(map, series, &tables) {
@@ -129,15 +135,25 @@ async fn describe_collisions(ctx: &TaskContext, series: KeySeries) -> Result<Opt
 async fn describe_sequences(ctx: &TaskContext, series: KeySeries) -> Result<Option<String>> {
     let plan = ctx.plan()?;
     let mut own = list(ctx, plan, Side::Source).await?;
-    own.retain(|it| it.interleave(series, None).is_some_and(|it| it.is_needed()));
+    own.retain(|sequence| {
+        sequence
+            .interleave(series, None)
+            .is_some_and(|change| change.is_needed())
+    });
     if own.is_empty() {
         return Ok(None);
     }
     let originals = list(ctx, plan, Side::Target).await?;
     let originals = OriginalSequences::new(plan, Side::Source, &originals);
-    let changes = own.iter().filter_map(|it| originals.interleave(it, series));
+    let changes = own
+        .iter()
+        .filter_map(|sequence| originals.interleave(sequence, series));
     let changes = Vec::from_iter(changes.filter(SeriesChange::is_needed));
-    let names = Vec::from_iter(changes.iter().map(|it| it.sequence.name.to_string()));
+    let names = Vec::from_iter(
+        changes
+            .iter()
+            .map(|change| change.sequence.name.to_string()),
+    );
     let (shard, mut scripts) = (ctx.source()?, Vec::new());
     for change in changes.iter().take(SCRIPTS_MAX) {
         scripts.push(shard.write_blocker()?.interleave_script(change));

@@ -60,7 +60,9 @@ pub(super) async fn check_merged_keys(
         }
     };
     let mut checks = Vec::from_iter(merged.check_limits());
-    if let Some(group) = group_of(ctx).filter(|it| it.has_shards() && needs_reverse(ctx, step)) {
+    if let Some(group) =
+        group_of(ctx).filter(|group| group.has_shards() && needs_reverse(ctx, step))
+    {
         let read = Box::pin(read_shard_generators(ctx, old, group.index)).await;
         checks.extend(match read {
             Ok((own, earlier)) => check_merged_series(&plan, &own, &earlier, &merged),
@@ -146,7 +148,7 @@ pub(super) async fn compare_reference_tables(
     ctx: &TaskContext,
     step: &CutoverTask,
 ) -> Result<Option<Check>> {
-    let Some(group) = group_of(ctx).filter(|it| it.leaves_to_primary(step.to)) else {
+    let Some(group) = group_of(ctx).filter(|group| group.leaves_to_primary(step.to)) else {
         return Ok(None);
     };
     let plan = ctx.plan()?;
@@ -173,7 +175,7 @@ pub(super) async fn compare_reference_tables(
     let tables = Vec::from_iter(
         tables
             .iter()
-            .filter(|it| planned.contains(&folded_name(it))),
+            .filter(|table| planned.contains(&folded_name(table))),
     );
     let names = differing_tables(&*primary, &*own, &tables).await?;
     let (shard, first) = (group.label(), &group.members[0]);

@@ -68,8 +68,8 @@ async fn list(
         true => name.to_lowercase(),
         false => name.to_owned(),
     };
-    let planned = plan.tables.iter().map(|it| table_on_side(it, active));
-    let planned = BTreeSet::from_iter(planned.map(|it| fold(&it.full_name())));
+    let planned = plan.tables.iter().map(|table| table_on_side(table, active));
+    let planned = BTreeSet::from_iter(planned.map(|table| fold(&table.full_name())));
     let is_planned = |name: &str| planned.contains(&fold(name));
     let mut unplanned = Vec::new();
     for schema in tables {
@@ -101,7 +101,8 @@ async fn list(
 /// job, because reverse replication lacks the patterns and may omit tables.
 pub(super) async fn describe(ctx: &TaskContext) -> Result<Option<String>> {
     let reverse = ctx.job.spec.reverse.as_ref();
-    let Some((reverse, uid)) = reverse.and_then(|it| Some((it, it.owner.as_ref()?))) else {
+    let Some((reverse, uid)) = reverse.and_then(|reverse| Some((reverse, reverse.owner.as_ref()?)))
+    else {
         return Ok(None);
     };
     let (contexts, id, whole) = (&ctx.shared.contexts, reverse.of, PlanScope::Whole);
@@ -111,7 +112,7 @@ pub(super) async fn describe(ctx: &TaskContext) -> Result<Option<String>> {
     let member = TaskContext { job, ..ctx.clone() };
     let (database, active) = (ctx.source()?, reverse.feeds.other());
     let tables = list(&*database, &member.job.spec, member.plan()?, active).await?;
-    let names = Vec::from_iter(tables.iter().map(|it| it.schema.full_name()));
+    let names = Vec::from_iter(tables.iter().map(|table| table.schema.full_name()));
     let warning = format!(
         "new tables are not replicated: {}; a switch requires equal rows on both sides, so {REMEDY}",
         format_name_list(&names)
@@ -130,7 +131,7 @@ pub(super) async fn find(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Un
 }
 
 async fn block(ctx: &TaskContext, step: &CutoverTask, tables: &[UnplannedTable]) -> Result<()> {
-    let schemas = tables.iter().map(|it| it.schema.clone());
+    let schemas = tables.iter().map(|table| table.schema.clone());
     extend_write_block(ctx, step, schemas.collect()).await
 }
 
@@ -208,7 +209,7 @@ fn with_columns_of(table: &TableSchema, model: &TableSchema) -> Option<TableSche
         columns.push(
             table
                 .copied_columns()
-                .find(|it| it.name == column.name)?
+                .find(|other| other.name == column.name)?
                 .clone(),
         );
     }
@@ -229,10 +230,12 @@ impl Comparison {
         let reading = spec_reading(&ctx.job.spec, step.to);
         let existing = new.connector.source_tables(&reading).await?;
         let tables = Vec::from_iter(unplanned.iter().map(|table| {
-            let copy = existing.iter().find(|it| it.place() == table.inactive_name);
+            let copy = existing
+                .iter()
+                .find(|other| other.place() == table.inactive_name);
             (
                 table.schema.clone(),
-                copy.and_then(|it| with_columns_of(it, &table.schema)),
+                copy.and_then(|copy| with_columns_of(copy, &table.schema)),
             )
         }));
         Ok(Comparison { old, new, tables })
@@ -288,7 +291,7 @@ impl Comparison {
             .write_blocker()?
             .counter_values(&at_old)
             .await?;
-        numbers.retain(|it| it.table.is_some());
+        numbers.retain(|counter| counter.table.is_some());
         self.new
             .connector
             .write_blocker()?
@@ -312,7 +315,7 @@ async fn digest_shard_rows(
         .expected_predicate(table, facts(plan, end.side).engine);
     let condition = predicate
         .filter(|_| end.scope.has_siblings)
-        .map(|it| it.sql(None));
+        .map(|predicate| predicate.sql(None));
     let mut request = ReadRequest::all_rows(table).matching(condition);
     if plan.source.engine == plan.target.engine {
         request.form = CellForm::Native;

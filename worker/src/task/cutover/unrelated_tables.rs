@@ -27,7 +27,7 @@ pub(super) async fn list(
         let (from, to) = (plan.source.engine, plan.target.engine);
         let mut tables =
             naming::selectable_tables(new.connector.source_tables(spec).await?, from, to);
-        tables.retain(|it| it.schema.iter().all(|name| !databases.contains(name)));
+        tables.retain(|table| table.schema.iter().all(|name| !databases.contains(name)));
         let mut chosen = spec.choose(if step.to.is_source() { from } else { to }, &tables);
         for name in new.work.tables.iter().map(TableSchema::full_name) {
             chosen.remove(&name);
@@ -36,12 +36,13 @@ pub(super) async fn list(
             .dropped
             .iter()
             .filter_map(|no| plan.tables.get(no.0 as usize));
-        let dropped = BTreeSet::from_iter(dropped.map(|it| table_on_side(it, step.to).full_name()));
+        let dropped =
+            BTreeSet::from_iter(dropped.map(|table| table_on_side(table, step.to).full_name()));
         let retained = &dropped & &chosen;
         if prechecks::needs_reverse(ctx, step) {
             for table in tables
                 .iter()
-                .filter(|it| retained.contains(&it.full_name()))
+                .filter(|table| retained.contains(&table.full_name()))
             {
                 let recorded = retained_tables::record(&*new.connector, table).await?;
                 unrelated.retained_tables.extend(recorded);

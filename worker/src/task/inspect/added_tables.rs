@@ -38,7 +38,7 @@ pub(crate) async fn ensure_absent_from_target(
     let effective = spec.inherit(inherited);
     Box::pin(ensure_rules_apply(&effective, reload, &parent_ctx, tables)).await?;
     let keeps_rows = !parent.spec.is_destructive();
-    let known: BTreeSet<String> = plan.tables.iter().map(|it| it.source.full_name()).collect();
+    let known = BTreeSet::from_iter(plan.tables.iter().map(|table| table.source.full_name()));
     if spec.staging().is_none() {
         let idle = suspended
             .into_iter()
@@ -54,7 +54,9 @@ pub(crate) async fn ensure_absent_from_target(
     .await?;
     let replaces = parent.spec.target_mode == TargetMode::Recreate && !spec.has_added_tables;
     let adopts = !parent.spec.mirrors_schema() && !replaces;
-    let added = tables.iter().filter(|it| !known.contains(&it.full_name()));
+    let added = tables
+        .iter()
+        .filter(|table| !known.contains(&table.full_name()));
     let (from, to) = (plan.source.engine, plan.target.engine);
     let names: Vec<TableRef> = added
         .map(|table| naming::target_table_ref(spec, table, from, to))
@@ -141,16 +143,20 @@ async fn parent_context(
 /// a rename that changes only case. Such a copy must not be adopted.
 fn names_of_copies(plan: &Plan, names: &[TableRef]) -> BTreeSet<TableRef> {
     let rules = &plan.target.engine.facts().names;
-    let folded = |it: &TableRef| {
+    let folded = |table: &TableRef| {
         (
-            it.schema.clone(),
-            rules.folded_table(&it.name, plan.target.folds_names),
+            table.schema.clone(),
+            rules.folded_table(&table.name, plan.target.folds_names),
         )
     };
-    let planned = BTreeSet::from_iter(plan.tables.iter().map(|it| folded(&it.target.place())));
+    let planned = BTreeSet::from_iter(
+        plan.tables
+            .iter()
+            .map(|table| folded(&table.target.place())),
+    );
     names
         .iter()
-        .filter(|it| planned.contains(&folded(it)))
+        .filter(|name| planned.contains(&folded(name)))
         .cloned()
         .collect()
 }
@@ -212,7 +218,7 @@ fn ensure_all_new(tables: &[TableSchema], known: &BTreeSet<String>) -> Result<()
     let Some(name) = tables
         .iter()
         .map(TableSchema::full_name)
-        .find(|it| known.contains(it))
+        .find(|name| known.contains(name))
     else {
         return Ok(());
     };

@@ -90,7 +90,11 @@ pub(crate) fn require_constraints(
             continue;
         };
         let changes = TableDifference::by_name(engine, &before, now).changes;
-        if changes.iter().any(|it| drops_constraint(&before, it)) && plan.form == CellForm::Native {
+        if changes
+            .iter()
+            .any(|change| drops_constraint(&before, change))
+            && plan.form == CellForm::Native
+        {
             let what = format!(
                 "a constraint of table {} was dropped during the backup",
                 now.full_name()

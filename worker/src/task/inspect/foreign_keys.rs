@@ -78,7 +78,7 @@ pub(crate) async fn resolve_keys(
         let obstacle = obstacles.get(&key.parent());
         found
             .omitted
-            .extend(obstacle.map(|it| omission(spec, table, key, it)));
+            .extend(obstacle.map(|obstacle| omission(spec, table, key, obstacle)));
     }
     let keeps_external = found.omitted.len() < external.len();
     for table in tables.iter_mut() {
@@ -91,13 +91,13 @@ pub(crate) async fn resolve_keys(
         && at_target
             .tables
             .iter()
-            .any(|it| !it.foreign_keys.is_empty());
+            .any(|table| !table.foreign_keys.is_empty());
     let may_postpone = creates_keys(spec)
         && spec.reload.is_none()
         && spec.follow != FollowMode::Off
         && source.archive.is_none()
         && !at_target.facts.engine.facts().keys.in_definition
-        && (is_live || meets_keys || tables.iter().any(|it| !it.foreign_keys.is_empty()));
+        && (is_live || meets_keys || tables.iter().any(|table| !table.foreign_keys.is_empty()));
     if may_postpone && target.writable()?.fires_triggers().await? {
         found.prevent_replay = meets_keys && spec.follow == FollowMode::Auto;
         found.at_cutover = Some(CutoverKeys::All);
@@ -112,10 +112,10 @@ pub(crate) fn check_outside_parents(spec: &JobSpec, catalog: &Catalog) -> Option
     if spec.target.is_archive() {
         return check_chain(spec, catalog);
     }
-    let tables = catalog.tables.iter().map(|it| &it.schema);
+    let tables = catalog.tables.iter().map(|table| &table.schema);
     let own = ParentSet::of(tables.clone());
     let keys = tables
-        .flat_map(|it| &it.foreign_keys)
+        .flat_map(|table| &table.foreign_keys)
         .filter(|key| key.references_schema.is_some() && !own.has_parent_of(key));
     let names = Vec::from_iter(BTreeSet::from_iter(
         keys.map(|key| key.parent().to_string()),
@@ -153,7 +153,7 @@ pub(crate) fn check_outside_cascades(spec: &JobSpec, catalog: &Catalog) -> Optio
 
 /// Warns of the tables that a backup chain cannot restore to every point in time.
 fn check_chain(spec: &JobSpec, catalog: &Catalog) -> Option<Check> {
-    let tables = Vec::from_iter(catalog.tables.iter().map(|it| &it.schema));
+    let tables = Vec::from_iter(catalog.tables.iter().map(|table| &table.schema));
     let names = Vec::from_iter(reached_from_outside(&tables));
     let applies = matches!(spec.chain, None | Some(BackupChainRole::Begins))
         && catalog.findings.untraced_children.is_some();
@@ -193,7 +193,7 @@ fn cascaded_tables(spec: &JobSpec, tables: &[TableSchema], own: &ParentSet) -> O
     } else {
         let children = tables
             .iter()
-            .filter(|it| it.foreign_keys.iter().any(is_external));
+            .filter(|table| table.foreign_keys.iter().any(is_external));
         children.map(TableSchema::full_name).collect()
     })
 }
@@ -201,7 +201,11 @@ fn cascaded_tables(spec: &JobSpec, tables: &[TableSchema], own: &ParentSet) -> O
 /// Lists the keys among the source's current `tables` whose parents the running job does not know.
 pub(crate) fn omitted_keys(plan: &Plan, spec: &JobSpec, tables: &[TableSchema]) -> Vec<Item> {
     let chosen = spec.choose(plan.source.engine, tables);
-    let tables = Vec::from_iter(tables.iter().filter(|it| chosen.contains(&it.full_name())));
+    let tables = Vec::from_iter(
+        tables
+            .iter()
+            .filter(|table| chosen.contains(&table.full_name())),
+    );
     let (parents, mut items) = (plan.key_parents(tables.iter().copied()), Vec::new());
     for table in tables {
         let keys = table
@@ -302,8 +306,10 @@ async fn find_obstacles(
             // An existing table keeps the keys that its owner gave it.
             Some(stored) => {
                 let mut keys = stored.foreign_keys.iter();
-                keys.all(|it| it.name != key.name || it.references_table != key.references_table)
-                    .then(not_copied)
+                keys.all(|other| {
+                    other.name != key.name || other.references_table != key.references_table
+                })
+                .then(not_copied)
             }
             None if is_beside_source
                 && key.references_schema.is_some()
@@ -314,7 +320,7 @@ async fn find_obstacles(
             }
             None => creation_obstacle(spec, (table, key), parents.get(&on_target(key)), engine),
         };
-        obstacles.extend(obstacle.map(|it| (key.parent(), it)));
+        obstacles.extend(obstacle.map(|obstacle| (key.parent(), obstacle)));
     }
     Ok(obstacles)
 }
@@ -350,12 +356,12 @@ fn creation_obstacle(
         .rule_of(table)
         .into_iter()
         .flat_map(|rule| &rule.columns);
-    let why = if rules.any(|it| it.changes_values() && key.columns.contains(&it.column)) {
+    let why = if rules.any(|rule| rule.changes_values() && key.columns.contains(&rule.column)) {
         "a rule changes the key's values".to_owned()
     } else if key
         .references_columns
         .iter()
-        .any(|it| parent.column(it).is_none())
+        .any(|name| parent.column(name).is_none())
     {
         "the target's table lacks the referenced columns".to_owned()
     } else {

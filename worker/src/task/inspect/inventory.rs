@@ -72,7 +72,11 @@ pub(crate) async fn check_active_side(ctx: &TaskContext) -> Result<Option<Check>
 /// Returns the objects that a failback leaves behind, because the names in their definitions differ
 /// on the other side.
 fn objects_of_renamed_tables(seen: &Inspection, spec: &JobSpec) -> Vec<Item> {
-    let tables = Vec::from_iter(seen.tables.iter().filter(|it| spec.rule_of(it).is_some()));
+    let tables = Vec::from_iter(
+        seen.tables
+            .iter()
+            .filter(|table| spec.rule_of(table).is_some()),
+    );
     let is_omitted = |object: &&SchemaObject| {
         !tables.is_empty()
             && spec.selects_object(object)
@@ -85,10 +89,10 @@ fn objects_of_renamed_tables(seen: &Inspection, spec: &JobSpec) -> Vec<Item> {
             .is_empty()
     };
     let omitted = seen.objects.iter().filter(is_omitted);
-    Vec::from_iter(omitted.map(|it| {
+    Vec::from_iter(omitted.map(|object| {
         Item::omitted(
-            &it.kind,
-            &it.name,
+            &object.kind,
+            &object.name,
             Reason::MissingDependency,
             Consequence::Behavior,
         )
@@ -111,7 +115,9 @@ async fn account(
         let (seen, left_out) = source.inspect_source(spec).await?;
         let again = enumerate(source, spec, &seen, left_out).await?.unexplained;
         let again = BTreeSet::from_iter(again.iter().map(Item::title));
-        found.unexplained.retain(|it| again.contains(&it.title()));
+        found
+            .unexplained
+            .retain(|item| again.contains(&item.title()));
     }
     found.inventory.extend(found.unexplained);
     Ok(found.inventory)
@@ -172,7 +178,7 @@ pub(crate) async fn inspect_again(ctx: &TaskContext) -> Result<(Inspection, Vec<
     if plan.follow == FollowMode::Off || has_parent_job(spec) {
         return Ok((seen, omitted));
     }
-    let planned = BTreeSet::from_iter(plan.tables.iter().map(|it| it.source.full_name()));
+    let planned = BTreeSet::from_iter(plan.tables.iter().map(|table| table.source.full_name()));
     if plan.follow == FollowMode::Live {
         let mut inventory = Box::pin(take(&*source, spec, &seen, left_out)).await?;
         inventory.withdraw(omitted_keys(plan, spec, &seen.tables));
@@ -198,8 +204,8 @@ pub(crate) async fn inspect_again(ctx: &TaskContext) -> Result<(Inspection, Vec<
         );
     }
     for name in seen.tables.iter().map(TableSchema::full_name) {
-        let is_skipped =
-            !planned.contains(&name) && is_shadow_in_job(spec, &name, |it| planned.contains(it));
+        let is_skipped = !planned.contains(&name)
+            && is_shadow_in_job(spec, &name, |table| planned.contains(table));
         if is_skipped && spec.chooses(&name) {
             let item = Item::omitted("table", &name, Reason::ChangedLater, Consequence::Unknown);
             omitted.push(item.with_note(format!(

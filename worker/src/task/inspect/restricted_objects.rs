@@ -27,7 +27,7 @@ pub(super) async fn review(
     if spec.reload.is_some() || spec.reverse.is_some() {
         return Ok(Vec::new());
     }
-    let existing = existing.map_or(&[][..], |it| &it.objects);
+    let existing = existing.map_or(&[][..], |existing| &existing.objects);
     if matches!(&spec.purpose, JobPurpose::Verify(options) if options.following.is_some()) {
         // The job that is verified updates these objects only when it ends, and lists its omissions.
         exempt_from_comparison(spec, objects, existing);
@@ -80,7 +80,7 @@ fn omit_refused(
     obstacles: &BTreeMap<String, ObjectObstacle>,
 ) -> Vec<Item> {
     let (mut items, mut missing, mut undecided) = (Vec::new(), Vec::new(), Vec::new());
-    let has_foreign_tables = objects.iter().any(|it| it.kind == "foreign table");
+    let has_foreign_tables = objects.iter().any(|object| object.kind == "foreign table");
     for object in objects.iter_mut() {
         if !spec.selects_object(object) {
             let may_exist = object.kind == "publication" && !spec.include.is_empty();
@@ -184,7 +184,11 @@ fn exempt_from_comparison(
     {
         return Vec::new();
     }
-    let existing = BTreeMap::from_iter(existing.iter().map(|it| (it.title(), &it.statements)));
+    let existing = BTreeMap::from_iter(
+        existing
+            .iter()
+            .map(|object| (object.title(), &object.statements)),
+    );
     let mut obstacles = BTreeMap::new();
     for object in objects.iter() {
         let expected = on_target(spec, object);
@@ -201,6 +205,6 @@ fn exempt_from_comparison(
         obstacles.insert(expected.title(), obstacle);
     }
     let items = omit_refused(spec, objects, &obstacles);
-    objects.retain(|it| obstacles.get(&it.title()) != Some(&ObjectObstacle::Exists));
+    objects.retain(|object| obstacles.get(&object.title()) != Some(&ObjectObstacle::Exists));
     items
 }

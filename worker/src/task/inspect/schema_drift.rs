@@ -42,12 +42,14 @@ pub(crate) async fn explain_table_error(
         && follows
         && ctx.job.spec.makes_tables()
         // A server gets the unique keys of a new table only after the copy.
-        && ctx.plan().is_ok_and(|it| it.target.engine.facts().is_file && !TableDifference::by_name(it.target.engine, &plan.source, &plan.target).changes_layout())
+        && ctx.plan().is_ok_and(|job_plan| job_plan.target.engine.facts().is_file && !TableDifference::by_name(job_plan.target.engine, &plan.source, &plan.target).changes_layout())
         && plan.shaped.is_none();
     let now = tables.find(|table| table.full_name() == name);
     let what = match now.map(|now| difference_from_plan(ctx, plan, now).unwrap_or_default()) {
-        Some(it) if it.changes.contains(&TableChange::PrimaryKey) => "had its primary key changed",
-        Some(it) if it.has(TableChange::admits_other_rows) => "was altered",
+        Some(found) if found.changes.contains(&TableChange::PrimaryKey) => {
+            "had its primary key changed"
+        }
+        Some(found) if found.has(TableChange::admits_other_rows) => "was altered",
         Some(_) if is_duplicate && syncs_after_duplicate(ctx, plan) => {
             let mut failure = Failure::new(Code::ReplayMismatch, error.failure.what);
             failure.table = Some(name);
@@ -135,7 +137,7 @@ fn other_altered_tables(
         stops
             && now.is_none_or(|now| {
                 difference_from_plan(ctx, table, now)
-                    .is_ok_and(|it| it.has(TableChange::admits_other_rows))
+                    .is_ok_and(|difference| difference.has(TableChange::admits_other_rows))
             })
     });
     let names = changed.map(|table| table.source.full_name());
@@ -177,7 +179,7 @@ pub(crate) fn difference_from_plan(
             column.generated = planned
                 .source
                 .column(&column.name)
-                .and_then(|it| it.generated.clone());
+                .and_then(|column| column.generated.clone());
         }
     }
     Ok(TableDifference::by_name(from, &planned.source, &now))
@@ -278,7 +280,7 @@ fn find_type_change<'a>(
         let changes = TableDifference::by_name(engine, &plan.source, now).changes;
         let column = changes
             .iter()
-            .find_map(|it| it.misread_column(&plan.source, now, plan.binary))?;
+            .find_map(|change| change.misread_column(&plan.source, now, plan.binary))?;
         let what = format!(
             "the type or character set of column {name}.{column} changed after the job was \
              planned: its copied values may be wrong"

@@ -80,7 +80,8 @@ pub(crate) async fn check(
 fn check_refusal(spec: &JobSpec, planned: &PlannedCatalog<'_>) -> Option<Check> {
     // A reload's table partitions can be planned only together with the job's other tables.
     let failure = build_plan(planned.catalog().clone(), spec, 0, 1).err();
-    let failure = failure.filter(|it| it.code == Code::RuleInvalid && spec.reload.is_none())?;
+    let failure =
+        failure.filter(|failure| failure.code == Code::RuleInvalid && spec.reload.is_none())?;
     let check = Check::failed("shard-map", CheckScope::Source, failure.code, failure.what);
     let check = check.means("the job cannot assign every row to a shard");
     Some(
@@ -142,15 +143,20 @@ fn check_cycling_sequences(plan: &Plan) -> Option<Check> {
     let sequences = plan
         .objects
         .iter()
-        .filter(|it| it.kind == "sequence" && it.statements.iter().any(cycles));
-    let tables = plan.tables.iter().filter(|it| {
-        it.target
+        .filter(|object| object.kind == "sequence" && object.statements.iter().any(cycles));
+    let tables = plan.tables.iter().filter(|table| {
+        table
+            .target
             .native_ddl
             .iter()
             .any(|sql| sql.contains(" CYCLE)"))
     });
-    let identities = tables.map(|it| format!("the identity of {}", it.source.full_name()));
-    let names = Vec::from_iter(sequences.map(|it| it.name.clone()).chain(identities));
+    let identities = tables.map(|table| format!("the identity of {}", table.source.full_name()));
+    let names = Vec::from_iter(
+        sequences
+            .map(|sequence| sequence.name.clone())
+            .chain(identities),
+    );
     let found = format!(
         "the shards divide the ranges of these cycling sequences: {}",
         format_name_list(&names)
@@ -171,16 +177,21 @@ fn check_unique_keys(plan: &Plan, keys: &ShardKeys<'_>) -> Check {
             crossing.push(format!("{name} (primary key)"));
         }
         for index in &table.indexes {
-            if !index.unique && !index.native.iter().any(|it| it.contains("EXCLUDE USING ")) {
+            if !index.unique
+                && !index
+                    .native
+                    .iter()
+                    .any(|sql| sql.contains("EXCLUDE USING "))
+            {
                 continue;
             }
             let columns = index
                 .partial
                 .as_ref()
-                .map_or(&index.columns, |it| &it.columns);
+                .map_or(&index.columns, |partial| &partial.columns);
             if !columns
                 .iter()
-                .any(|it| it.prefix.is_none() && it.name == key.name)
+                .any(|column| column.prefix.is_none() && column.name == key.name)
             {
                 crossing.push(format!("{name} ({})", index.name));
             }
@@ -217,7 +228,7 @@ fn check_foreign_keys(plan: &Plan, keys: &ShardKeys<'_>) -> Check {
         for foreign in &child.foreign_keys {
             let Some(parent_key) = parents
                 .of(foreign, child)
-                .and_then(|it| keys.get(&it.full_name()))
+                .and_then(|parent| keys.get(&parent.full_name()))
             else {
                 continue;
             };
@@ -298,15 +309,15 @@ pub(crate) async fn check_skew(
         .strategy
         .group
         .as_ref()
-        .filter(|it| it.is_primary() && spec.fills_shard())?;
+        .filter(|group| group.is_primary() && spec.fills_shard())?;
     let map = member.shard_map()?;
     let mut tables = Vec::from_iter(
         plan.shard_keys(map)
             .into_iter()
             .map(|(no, key)| (plan.table(no), key)),
     );
-    tables.retain(|(it, _)| {
-        it.source.member != Some(PartitionRole::Root) || plan.source.engine != plan.target.engine
+    tables.retain(|(table, _)| {
+        table.source.member != Some(PartitionRole::Root) || plan.source.engine != plan.target.engine
     });
     tables.sort_by_key(|(table, _)| Reverse(table.source.bytes_estimate));
     let (mut rows, mut sampled) = (vec![0.0; map.shards.len()], 0);
@@ -363,10 +374,10 @@ async fn sample_shards(
         parts = spaced.map(|at| vec![bounds.range(at)]).collect();
         request.key.columns.clone_from(columns);
     }
-    request.table.columns.retain(|it| {
-        it.name == key.name
-            || request.key.columns.contains(&it.name)
-            || table.source.primary_key.contains(&it.name)
+    request.table.columns.retain(|column| {
+        column.name == key.name
+            || request.key.columns.contains(&column.name)
+            || table.source.primary_key.contains(&column.name)
     });
     let compile = |shard| Expression::compile(&map.row_filter(shard, key)?, &request.table);
     let filters: std::result::Result<Vec<_>, String> = (0..map.shards.len()).map(compile).collect();

@@ -346,7 +346,11 @@ async fn find_target_conflict(
     let names: Vec<String> = names.into_iter().map(|table| table.to_string()).collect();
     // An adoption creates missing tables, but a target without any is probably the wrong database.
     Ok(
-        if spec.adopt && occupied.iter().any(|it| *it != TargetTableState::Absent) {
+        if spec.adopt
+            && occupied
+                .iter()
+                .any(|state| *state != TargetTableState::Absent)
+        {
             None
         } else if spec.adopt {
             let fix = "check the target's URL; to copy the tables there, run again as `sterna clone` \

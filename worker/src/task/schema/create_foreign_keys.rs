@@ -106,7 +106,7 @@ pub(crate) async fn validate_reloaded_keys(
                 .spec
                 .reverse
                 .as_ref()
-                .map_or(Side::Target, |it| it.feeds);
+                .map_or(Side::Target, |reverse| reverse.feeds);
             let note = format!(
                 "foreign keys on the {side} remain NOT VALID: {}",
                 error.failure.what
@@ -122,12 +122,15 @@ pub(crate) async fn validate_reloaded_keys(
 fn is_not_valid(key: &ForeignKey) -> bool {
     key.native
         .as_ref()
-        .is_some_and(|it| it.ends_with(NOT_VALID))
+        .is_some_and(|sql| sql.ends_with(NOT_VALID))
 }
 
 /// Returns whether a key is planned as NOT VALID on the target.
 pub(crate) fn has_unvalidated_keys(plan: &Plan) -> bool {
-    let mut keys = plan.tables.iter().flat_map(|it| &it.target.foreign_keys);
+    let mut keys = plan
+        .tables
+        .iter()
+        .flat_map(|table| &table.target.foreign_keys);
     keys.any(is_not_valid)
 }
 
@@ -143,7 +146,7 @@ async fn valid_source_keys(ctx: &TaskContext, plan: &Plan) -> BTreeSet<(String, 
         tracing::warn!(%error, "cannot read which foreign keys are valid on the source");
     });
     for table in tables.unwrap_or_default() {
-        let keys = table.foreign_keys.iter().filter(|it| !is_not_valid(it));
+        let keys = table.foreign_keys.iter().filter(|key| !is_not_valid(key));
         valid.extend(keys.map(|key| (table.full_name(), key.name.clone())));
     }
     valid
@@ -162,10 +165,13 @@ pub(crate) async fn comment_on_postponed_keys(ctx: &TaskContext) -> Result<()> {
     for object in plan
         .objects
         .iter()
-        .filter(|it| it.kind == CONSTRAINT_COMMENT)
+        .filter(|object| object.kind == CONSTRAINT_COMMENT)
     {
         let name = object.name.replace('"', "");
-        if prefixes.iter().any(|it| name.starts_with(it.as_str())) {
+        if prefixes
+            .iter()
+            .any(|prefix| name.starts_with(prefix.as_str()))
+        {
             comments.push(SchemaObject {
                 optional: true,
                 ..object.clone()

@@ -206,7 +206,7 @@ fn is_scheduler(object: &SchemaObject) -> bool {
 fn may_have_scheduled_jobs(plan: &Plan) -> bool {
     plan.objects
         .iter()
-        .any(|it| it.kind == "event" || it.kind == OBJECT_KIND)
+        .any(|object| object.kind == "event" || object.kind == OBJECT_KIND)
 }
 
 /// Returns a warning if opening a side has left jobs paused. An error would keep the clients waiting.

@@ -109,11 +109,11 @@ fn view_refresh<'a>(
     let (role, tables) = match side {
         Side::Source => (
             Role::Source,
-            Vec::from_iter(tables.map(|it| it.source.place())),
+            Vec::from_iter(tables.map(|table| table.source.place())),
         ),
         Side::Target => (
             Role::Target,
-            Vec::from_iter(tables.map(|it| it.target.place())),
+            Vec::from_iter(tables.map(|table| table.target.place())),
         ),
     };
     let mut request = ViewRefresh::new(role, tables, ctx.lease_check());
@@ -130,8 +130,8 @@ fn migrated_views(plan: &Plan) -> Vec<String> {
     let views = plan
         .objects
         .iter()
-        .filter(|it| it.kind == "materialized view");
-    views.map(|it| it.name.clone()).collect()
+        .filter(|object| object.kind == "materialized view");
+    views.map(|view| view.name.clone()).collect()
 }
 
 async fn refresh(ctx: &TaskContext, request: ViewRefresh) -> Result<Vec<Item>> {

@@ -65,9 +65,15 @@ async fn find_advances<'a>(
     };
     let sequences = (&own.sequences[..], &other.sequences[..]);
     let mut advances = plan_advances(plan, spec, side, sequences).map_err(Error::refused)?;
-    let namesakes = Vec::from_iter(advances.iter().filter_map(|it| it.namesake.clone()));
+    let namesakes = Vec::from_iter(
+        advances
+            .iter()
+            .filter_map(|advance| advance.namesake.clone()),
+    );
     let states = other.states(namesakes).await?;
-    let carried = advances.iter_mut().filter(|it| it.namesake.is_some());
+    let carried = advances
+        .iter_mut()
+        .filter(|advance| advance.namesake.is_some());
     for (advance, state) in carried.zip(states) {
         advance.state = state;
     }
@@ -139,12 +145,12 @@ async fn find_warnings(
     side: Side,
 ) -> Result<Vec<String>> {
     let (own, other, advances) = find_advances(databases, plan, spec, side).await?;
-    let names = Vec::from_iter(advances.iter().map(|it| it.name.clone()));
+    let names = Vec::from_iter(advances.iter().map(|advance| advance.name.clone()));
     let states = own.states(names).await?;
     let mut warnings = Vec::new();
     for (advance, state) in advances.iter().zip(states) {
         if advance.columns.is_empty()
-            && state.map(|it| it.ascends) != advance.state.map(|it| it.ascends)
+            && state.map(|state| state.ascends) != advance.state.map(|state| state.ascends)
         {
             warnings.push(format!(
                 "sequence {} counts in another direction than its namesake",
@@ -154,15 +160,19 @@ async fn find_warnings(
         let scanned = advance
             .columns
             .iter()
-            .filter(|it| !it.is_indexed && spec.follow == FollowMode::Live);
-        warnings.extend(scanned.map(|it| format!("column {}.{} has no index", it.table, it.name)));
+            .filter(|column| !column.is_indexed && spec.follow == FollowMode::Live);
+        warnings.extend(
+            scanned.map(|column| format!("column {}.{} has no index", column.table, column.name)),
+        );
     }
     let denied = own.sequences.iter().filter(|sequence| {
         plan.source.engine != plan.target.engine
             && sequence.counterpart(&other.sequences).is_some()
-            && advances.iter().all(|it| it.name != sequence.name)
+            && advances.iter().all(|advance| advance.name != sequence.name)
     });
-    warnings.extend(denied.map(|it| format!("an account lacks access to sequence {}", it.name)));
+    warnings.extend(
+        denied.map(|sequence| format!("an account lacks access to sequence {}", sequence.name)),
+    );
     Ok(warnings)
 }
 
@@ -178,7 +188,7 @@ async fn find_idle((source, target): Databases<'_>, spec: &JobSpec) -> Result<Ve
         .server_objects()
         .sequences(Role::Target, true)
         .await?;
-    if at_target.iter().all(|it| it.is_linked) {
+    if at_target.iter().all(|sequence| sequence.is_linked) {
         return Ok(Vec::new());
     }
     let at_source = source

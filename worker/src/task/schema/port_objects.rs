@@ -73,7 +73,7 @@ fn unhindered_objects<'a>(
 ) -> Vec<&'a TargetObject> {
     let is_omitted = |needed: &usize| {
         done.get(*needed)
-            .is_some_and(|it| it.state == PortState::Omitted)
+            .is_some_and(|status| status.state == PortState::Omitted)
     };
     porting.steps[done.len()..]
         .iter()

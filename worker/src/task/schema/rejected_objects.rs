@@ -15,12 +15,12 @@ use crate::runtime::work_unit_context::TaskContext;
 /// Returns an item for each such object of the original plan. The schema check covers later ones.
 pub(super) async fn find(ctx: &TaskContext) -> Result<Vec<Item>> {
     let (plan, spec) = (ctx.plan()?, &ctx.job.spec);
-    let original = former_objects(plan).iter().filter(|it| it.optional);
-    let original = BTreeSet::from_iter(original.map(|it| it.title()));
+    let original = former_objects(plan).iter().filter(|object| object.optional);
+    let original = BTreeSet::from_iter(original.map(|object| object.title()));
     let optional = plan
         .objects
         .iter()
-        .filter(|it| !it.is_value() && original.contains(&it.title()));
+        .filter(|object| !object.is_value() && original.contains(&object.title()));
     let optional = Vec::from_iter(optional.cloned());
     if optional.is_empty() || spec.target.is_archive() || spec.reverse.is_some() {
         return Ok(Vec::new());
@@ -33,9 +33,9 @@ pub(super) async fn find(ctx: &TaskContext) -> Result<Vec<Item>> {
     });
     let objects = match ctx.target()?.inspect(Role::Source, &whole).await {
         Err(error) if error.class == ErrorClass::Permanent => {
-            let unknown = optional.iter().map(|it| {
-                let note = format!("{} may be missing: {}", it.title(), error.failure.what);
-                Item::omitted_definition(&it.kind, &it.name, Reason::MissingPrivilege)
+            let unknown = optional.iter().map(|object| {
+                let note = format!("{} may be missing: {}", object.title(), error.failure.what);
+                Item::omitted_definition(&object.kind, &object.name, Reason::MissingPrivilege)
                     .with_note(note)
             });
             return Ok(unknown.collect());
@@ -47,8 +47,12 @@ pub(super) async fn find(ctx: &TaskContext) -> Result<Vec<Item>> {
         objects,
     };
     let differences = diff_schemas(&plan.target, true, &[], &optional, &existing);
-    let missing = differences.into_iter().filter(|it| it.found.is_none());
+    let missing = differences
+        .into_iter()
+        .filter(|difference| difference.found.is_none());
     Ok(missing
-        .map(|it| Item::omitted_definition(&it.kind, &it.object, Reason::Rejected))
+        .map(|difference| {
+            Item::omitted_definition(&difference.kind, &difference.object, Reason::Rejected)
+        })
         .collect())
 }

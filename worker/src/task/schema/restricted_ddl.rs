@@ -52,7 +52,7 @@ async fn add_secrets(ctx: &TaskContext, objects: &mut [SchemaObject]) -> Result<
         needs: Vec::new(),
     });
     let secrets = rename_object_schemas(secrets.collect(), &ctx.job.spec, &mut Default::default());
-    for object in objects.iter_mut().filter(|it| has_placeholder(it)) {
+    for object in objects.iter_mut().filter(|object| has_placeholder(object)) {
         let title = format!("{} {}", altered_kind(object), object.name);
         if let Some(secret) = secrets.iter().find(|secret| secret.name == title) {
             object.statements.extend_from_slice(&secret.statements);
@@ -78,7 +78,7 @@ async fn define(ctx: &TaskContext, mut work: DdlRequest) -> Result<TaskResult> {
     let target = target.writable()?;
     if work.spec.reload.is_some() || matches!(work.kind, TaskKind::Batch(_)) {
         // These objects were inspected again, and include those that the target has already refused.
-        let optional = plan.objects.iter().filter(|it| it.optional);
+        let optional = plan.objects.iter().filter(|object| object.optional);
         let optional = BTreeSet::from_iter(optional.map(SchemaObject::title));
         for object in &mut work.objects {
             object.optional |= object.is_restricted() || optional.contains(&object.title());

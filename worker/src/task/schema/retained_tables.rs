@@ -44,7 +44,7 @@ pub(crate) async fn compare(
 ) -> Result<BTreeSet<String>> {
     let mut changed = BTreeSet::new();
     for before in recorded {
-        let Some(table) = tables.iter().find(|it| it.full_name() == before.name) else {
+        let Some(table) = tables.iter().find(|table| table.full_name() == before.name) else {
             continue;
         };
         let Some(mut now) = read(database, table, rows_max).await? else {
@@ -76,9 +76,11 @@ pub(crate) async fn find_changed(
     // A partitioned table is complete only with all of its table partitions.
     let parents = table_hierarchy::partition_parent_names(ctx.plan()?.source.engine, tables);
     let root_of = |name: &String| {
-        std::iter::successors(Some(name.clone()), |it| parents.get(it).cloned()).last()
+        std::iter::successors(Some(name.clone()), |child| parents.get(child).cloned()).last()
     };
     let roots = BTreeSet::from_iter(changed.iter().map(root_of));
-    let names = retained.iter().map(|it| it.name.clone());
-    Ok(names.filter(|it| roots.contains(&root_of(it))).collect())
+    let names = retained.iter().map(|table| table.name.clone());
+    Ok(names
+        .filter(|name| roots.contains(&root_of(name)))
+        .collect())
 }

@@ -60,7 +60,7 @@ impl SavedAccess {
                 });
             }
         }
-        let planned = BTreeSet::from_iter(plan.tables.iter().map(|it| it.source.full_name()));
+        let planned = BTreeSet::from_iter(plan.tables.iter().map(|table| table.source.full_name()));
         self.table_rules.retain(|name, _| planned.contains(name));
         self.table_rules.extend(current);
     }
@@ -142,9 +142,13 @@ pub(crate) async fn dropped_table_rules(
     ctx: &TaskContext,
     current: &[AccessRule],
 ) -> Result<Vec<AccessRule>> {
-    let listed = BTreeSet::from_iter(current.iter().filter_map(|it| it.table.as_ref()));
-    let mut dropped =
-        BTreeSet::from_iter(ctx.plan()?.tables.iter().map(|it| it.source.full_name()));
+    let listed = BTreeSet::from_iter(current.iter().filter_map(|rule| rule.table.as_ref()));
+    let mut dropped = BTreeSet::from_iter(
+        ctx.plan()?
+            .tables
+            .iter()
+            .map(|table| table.source.full_name()),
+    );
     dropped.retain(|name| !listed.contains(name));
     if dropped.is_empty() || !replicates_restrictions(ctx)? {
         return Ok(Vec::new());
@@ -153,7 +157,7 @@ pub(crate) async fn dropped_table_rules(
     saved.retain(|name, _| dropped.contains(name));
     let mut rules = Vec::from_iter(saved.into_values().flatten());
     // Another object may have taken the name of the table or of its sequence.
-    let objects = BTreeSet::from_iter(current.iter().map(|it| &it.object));
+    let objects = BTreeSet::from_iter(current.iter().map(|rule| &rule.object));
     rules.retain(|rule| !objects.contains(&rule.object));
     Ok(rules)
 }
@@ -219,7 +223,11 @@ pub(crate) async fn replicate_restrictions(
     let secured = shared.secured_tables(&plan, &ctx.job.spec);
     let opened = tables_without_row_security(ctx, source, |name| secured.contains(name)).await?;
     let (target, spec, mut existing) = (ctx.target()?, &ctx.job.spec, Vec::new());
-    if source.objects.iter().any(|it| restricts_rows(&it.kind)) {
+    if source
+        .objects
+        .iter()
+        .any(|object| restricts_rows(&object.kind))
+    {
         existing = target_objects(&*target, spec, &plan.tables).await?;
     }
     let mut statements =

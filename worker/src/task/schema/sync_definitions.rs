@@ -68,7 +68,9 @@ pub(crate) async fn prepare(
     Box::pin(enable_row_security(ctx, &empty)).await?;
     let mut compared = compare_with_target(ctx, &tables).await?;
     compared.retain(|(no, found)| {
-        let is_altered = found.iter().any(|it| needs_reload(ctx, *no, it));
+        let is_altered = found
+            .iter()
+            .any(|difference| needs_reload(ctx, *no, difference));
         outdated.extend(is_altered.then_some(*no));
         !is_altered
     });
@@ -114,7 +116,7 @@ pub(crate) async fn explain_part_error(ctx: &TaskContext, no: TableNo, error: Er
     let (spec, sync) = (&ctx.job.spec, &ctx.job.sync);
     let applies = error.class == ErrorClass::Permanent
         && spec.drift == DriftMode::Apply
-        && sync.iter().all(|it| it.mode != SyncMode::NoReplay);
+        && sync.iter().all(|sync| sync.mode != SyncMode::NoReplay);
     let (true, Ok(source), Some(table)) = (applies, ctx.source(), ctx.job.table(no)) else {
         return error;
     };
@@ -122,11 +124,11 @@ pub(crate) async fn explain_part_error(ctx: &TaskContext, no: TableNo, error: Er
     let Ok(mut seen) = source.source_tables(spec).await else {
         return error;
     };
-    seen.retain(|it| it.full_name() == name);
+    seen.retain(|table| table.full_name() == name);
     let is_redefined = seen.first().is_none_or(|now| {
-        difference_from_plan(ctx, table, now).is_ok_and(|it| it.changes_layout())
+        difference_from_plan(ctx, table, now).is_ok_and(|difference| difference.changes_layout())
     }) || start_position::outdated_among(ctx, seen)
-        .is_ok_and(|it| it.contains(&no));
+        .is_ok_and(|outdated| outdated.contains(&no));
     if !is_redefined {
         return error;
     }
@@ -165,7 +167,7 @@ fn whole_tables(ctx: &TaskContext, tables: &BTreeSet<TableNo>) -> Vec<TableNo> {
         .filter(|no| {
             ctx.job
                 .table(*no)
-                .is_some_and(|it| !it.is_exempt_from_mirroring(&ctx.job.spec))
+                .is_some_and(|table| !table.is_exempt_from_mirroring(&ctx.job.spec))
         })
         .collect()
 }
@@ -205,9 +207,9 @@ pub(crate) async fn compare_with_target(
 }
 
 fn lacks(differences: &[SchemaDifference], kind: &str, name: &str) -> bool {
-    differences
-        .iter()
-        .any(|it| it.kind == kind && it.name == name && it.found.is_none())
+    differences.iter().any(|difference| {
+        difference.kind == kind && difference.name == name && difference.found.is_none()
+    })
 }
 
 /// A column with another definition is the user's choice, unless the target may have lost a schema
@@ -234,7 +236,7 @@ async fn sync_enum_values(ctx: &TaskContext, tables: &[TableNo]) -> Result<BTree
         return Ok(BTreeSet::new());
     }
     let seen = ctx.source()?.inspect(Role::Source, &ctx.job.spec).await?;
-    let present = BTreeMap::from_iter(seen.tables.iter().map(|it| (it.full_name(), it)));
+    let present = BTreeMap::from_iter(seen.tables.iter().map(|table| (table.full_name(), table)));
     let is_outdated = |no: &TableNo| {
         let table = plan.table(*no);
         let now = present.get(&table.source.full_name());
@@ -243,7 +245,9 @@ async fn sync_enum_values(ctx: &TaskContext, tables: &[TableNo]) -> Result<BTree
                 let difference = difference_from_plan(ctx, table, now).unwrap_or_default();
                 difference.has(|change| {
                     let column = change.retyped_column().and_then(|name| now.column(name));
-                    column.is_some_and(|it| matches!(it.canonical, CanonicalType::Enum { .. }))
+                    column.is_some_and(|column| {
+                        matches!(column.canonical, CanonicalType::Enum { .. })
+                    })
                 })
             })
     };
@@ -253,7 +257,11 @@ async fn sync_enum_values(ctx: &TaskContext, tables: &[TableNo]) -> Result<BTree
         && seen.objects.iter().any(|object| object.kind == "type")
         && let Ok((now, _)) = schema_check::replan(ctx, seen)
     {
-        let types = Vec::from_iter(now.objects.into_iter().filter(|it| it.kind == "type"));
+        let types = Vec::from_iter(
+            now.objects
+                .into_iter()
+                .filter(|object| object.kind == "type"),
+        );
         ctx.run_ddl_with(TaskKind::Objects, Vec::new(), types)
             .await?;
     }
@@ -272,8 +280,10 @@ async fn create_tables(ctx: &TaskContext, tables: Vec<TablePlan>) -> Result<()> 
         .inspect(Role::Source, &ctx.job.spec)
         .await?
         .objects;
-    let existing = BTreeSet::from_iter(existing.into_iter().map(|it| it.title()));
-    objects.retain(|it| it.stage == ObjectStage::BeforeTables && !existing.contains(&it.title()));
+    let existing = BTreeSet::from_iter(existing.into_iter().map(|object| object.title()));
+    objects.retain(|object| {
+        object.stage == ObjectStage::BeforeTables && !existing.contains(&object.title())
+    });
     for object in &mut objects {
         object.optional = true;
     }
@@ -292,7 +302,8 @@ async fn enable_row_security(ctx: &TaskContext, tables: &[TableNo]) -> Result<()
         ctx.source()?.inspect(Role::Source, spec).await?.objects,
         target.inspect(Role::Source, spec).await?.objects,
     ];
-    let [wanted, existing] = objects.map(|it| AccessLimits::default().with_row_security(&it, spec));
+    let [wanted, existing] =
+        objects.map(|objects| AccessLimits::default().with_row_security(&objects, spec));
     let mut statements = Vec::new();
     for table in tables.iter().map(|no| plan.table(*no)) {
         if wanted.has_row_security(&table.source)
@@ -332,14 +343,14 @@ async fn create_checks(
         return Ok(());
     }
     let seen = ctx.source()?.source_tables(&ctx.job.spec).await?;
-    let current = BTreeMap::from_iter(seen.iter().map(|it| (it.full_name(), &it.checks)));
+    let current = BTreeMap::from_iter(seen.iter().map(|table| (table.full_name(), &table.checks)));
     let lost = BTreeSet::from_iter(
         lost.iter()
-            .map(|it| (it.object.clone(), it.expected.clone())),
+            .map(|difference| (difference.object.clone(), difference.expected.clone())),
     );
     let mut tables = Vec::from_iter(tables.iter().map(|no| plan.table(*no)));
     // Table partitions inherit the constraints of their root.
-    tables.sort_by_key(|it| it.target.member != Some(PartitionRole::Root));
+    tables.sort_by_key(|table| table.target.member != Some(PartitionRole::Root));
     let mut objects = Vec::new();
     for table in tables {
         let name = table.source.full_name();
@@ -349,7 +360,7 @@ async fn create_checks(
                 .source
                 .native_ddl
                 .iter()
-                .any(|it| it.contains("NO INHERIT"));
+                .any(|sql| sql.contains("NO INHERIT"));
         if affects_others || current.get(&name) != Some(&&table.source.checks) {
             continue;
         }
@@ -429,15 +440,15 @@ async fn find_missing_keys(
         let target = &mut table.target;
         target
             .indexes
-            .retain(|it| is_synced && lacks(found, "index", &it.name));
+            .retain(|index| is_synced && lacks(found, "index", &index.name));
         let waiting = target
             .indexes
-            .extract_if(.., |it| can_wait(ctx, plan.table(*no), it))
+            .extract_if(.., |index| can_wait(ctx, plan.table(*no), index))
             .count();
         late.extend((waiting > 0).then_some(*no));
         target
             .foreign_keys
-            .retain(|it| !postponed.contains(no) && lacks(found, "foreign_key", &it.name));
+            .retain(|key| !postponed.contains(no) && lacks(found, "foreign_key", &key.name));
         target.auto_increment = None;
         if !key_names(target).is_empty() {
             incomplete.push(table);
@@ -450,11 +461,18 @@ async fn find_missing_keys(
         return Ok(incomplete);
     }
     let seen = ctx.source()?.source_tables(&ctx.job.spec).await?;
-    let mut present = BTreeMap::from_iter(seen.iter().map(|it| (it.full_name(), key_names(it))));
+    let mut present = BTreeMap::from_iter(
+        seen.iter()
+            .map(|table| (table.full_name(), key_names(table))),
+    );
     for TablePlan { source, target, .. } in &mut incomplete {
         let dropped = &key_names(source) - &present.remove(&source.full_name()).unwrap_or_default();
-        target.indexes.retain(|it| !dropped.contains(&it.name));
-        target.foreign_keys.retain(|it| !dropped.contains(&it.name));
+        target
+            .indexes
+            .retain(|index| !dropped.contains(&index.name));
+        target
+            .foreign_keys
+            .retain(|key| !dropped.contains(&key.name));
     }
     Ok(incomplete)
 }
@@ -463,7 +481,7 @@ async fn find_missing_keys(
 /// changes needs unique indexes, those of foreign keys, and any of a table without a key.
 fn can_wait(ctx: &TaskContext, table: &TablePlan, index: &Index) -> bool {
     let (spec, sync) = (&ctx.job.spec, ctx.job.sync.as_ref());
-    let request = sync.and_then(|it| it.request.as_ref());
+    let request = sync.and_then(|sync| sync.request.as_ref());
     let mut referencing = table
         .target
         .foreign_keys
@@ -471,20 +489,20 @@ fn can_wait(ctx: &TaskContext, table: &TablePlan, index: &Index) -> bool {
         .flat_map(|key| &key.columns);
     spec.follow == FollowMode::Live
         && spec.makes_tables()
-        && request.is_none_or(|it| !it.repairs_schema)
+        && request.is_none_or(|request| !request.repairs_schema)
         && table.source.rows_estimate >= POSTPONED_INDEX_ROWS_MIN
         && !table.change_key().is_empty()
         && !index.unique
         && index
             .columns
             .first()
-            .is_none_or(|first| !referencing.any(|it| *it == first.name))
+            .is_none_or(|first| !referencing.any(|name| *name == first.name))
 }
 
 fn key_names(table: &TableSchema) -> BTreeSet<String> {
-    let indexes = table.indexes.iter().map(|it| it.name.clone());
+    let indexes = table.indexes.iter().map(|index| index.name.clone());
     indexes
-        .chain(table.foreign_keys.iter().map(|it| it.name.clone()))
+        .chain(table.foreign_keys.iter().map(|key| key.name.clone()))
         .collect()
 }
 
@@ -495,12 +513,15 @@ pub(crate) async fn create_keys(ctx: &TaskContext, mut tables: Vec<TablePlan>) -
         let mut request = batch.to_vec();
         if (at + 1) * BATCH_TABLES_MAX >= tables.len() {
             // The indexes of table partitions are attached once all of them exist.
-            let members = plan.tables.iter().filter(|it| it.target.member.is_some());
+            let members = plan
+                .tables
+                .iter()
+                .filter(|table| table.target.member.is_some());
             request.extend(members.map(TablePlan::definitions));
         }
         run_ddl(ctx, vec![TaskKind::Index { table }; batch.len()], request).await?;
     }
-    tables.retain(|it| !it.target.foreign_keys.is_empty());
+    tables.retain(|table| !table.target.foreign_keys.is_empty());
     // Added tables are not yet at the position of the tables that they reference.
     if tables.is_empty() || ctx.job.spec.reload.is_some() {
         return Ok(());

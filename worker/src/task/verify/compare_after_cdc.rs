@@ -98,7 +98,7 @@ async fn narrow_or_split(
     // Key ranges keep the scans short, whereas each hash slice would scan the whole table.
     if split
         .as_ref()
-        .is_none_or(|it| is_hash_split(table, it.columns()))
+        .is_none_or(|split| is_hash_split(table, split.columns()))
         && !range.is_hash_slice()
         && let Some(compared) = Box::pin(compare_changed_rows(range, no, at)).await?
     {
@@ -227,7 +227,7 @@ async fn compare(
         if has_log && !writes_blocked {
             let hashes = widened.is_none().then_some(&pass.target_rows);
             let lookup = pass.lookup.as_ref().filter(|_| widened.is_none());
-            let by_key = lookup.map(|it| copied.with_keys(it.conditions.clone()));
+            let by_key = lookup.map(|lookup| copied.with_keys(lookup.conditions.clone()));
             let rows = by_key.as_deref().unwrap_or(copied);
             let checking = remove_confirmed(rows, applied_state, no, hashes, &mut mismatches);
             Box::pin(checking).await?;

@@ -51,9 +51,13 @@ pub(super) fn explains(copied: &RangeReader<'_>, row: &RowDifference) -> bool {
             .table
             .rows()
             .copied_columns()
-            .any(|it| it.name == name)
+            .any(|column| column.name == name)
     };
-    !row.columns.is_empty() && !row.columns.iter().any(|it| is_copied(&it.column))
+    !row.columns.is_empty()
+        && !row
+            .columns
+            .iter()
+            .any(|difference| is_copied(&difference.column))
 }
 
 pub(crate) fn difference_error(copied: &RangeReader<'_>, listed: &[RowDifference]) -> Error {
@@ -67,7 +71,7 @@ pub(crate) fn difference_error(copied: &RangeReader<'_>, listed: &[RowDifference
         for found in &row.columns {
             let name = copied.table.source_name(&found.column);
             let [old, new] =
-                [&found.source, &found.target].map(|it| it.as_deref().unwrap_or("NULL"));
+                [&found.source, &found.target].map(|value| value.as_deref().unwrap_or("NULL"));
             what.push_str(&format!(", {name} is {new} instead of {old}"));
             let code = format!("generated-values:{}", escape(&format!("{table}.{name}")));
             flags.push_str(&format!(" --accept {}", shell_word(&code)));

@@ -40,7 +40,9 @@ pub(crate) async fn review(ctx: &TaskContext) -> Result<Option<Item>> {
         } else {
             let mut tests = key_collation::target_tests(plan, table, locales);
             let found = existing.find(&table.target, str::eq_ignore_ascii_case);
-            tests.retain(|(column, _)| found.is_some_and(|it| it.column(&column.name).is_some()));
+            tests.retain(|(column, _)| {
+                found.is_some_and(|table| table.column(&column.name).is_some())
+            });
             ((MonitoredSide::Target, &*target), &table.target, tests)
         };
         if !tests.is_empty() {

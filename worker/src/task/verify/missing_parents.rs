@@ -123,7 +123,7 @@ pub(crate) async fn with_schema_check(
 /// Validates the keys of a cutover's new side, which is the replication job's target.
 pub(crate) async fn check(ctx: &TaskContext, side: CheckScope) -> Result<Option<Check>> {
     let Violations { errors, warnings } = find_violations(ctx, true).await?;
-    let warnings = Vec::from_iter(warnings.into_iter().map(|it| it.note));
+    let warnings = Vec::from_iter(warnings.into_iter().map(|warning| warning.note));
     let check = if !errors.is_empty() {
         Check::failed(
             CHECK_NAME,
@@ -165,8 +165,11 @@ pub(crate) async fn fails_job(
 }
 
 fn may_have_bypassed_keys(plan: &Plan, spec: &JobSpec) -> bool {
-    let own = ParentSet::of(plan.tables.iter().map(|it| &it.target));
-    let mut keys = plan.tables.iter().flat_map(|it| &it.target.foreign_keys);
+    let own = ParentSet::of(plan.tables.iter().map(|table| &table.target));
+    let mut keys = plan
+        .tables
+        .iter()
+        .flat_map(|table| &table.target.foreign_keys);
     spec.reload.is_none()
         && plan.target.archive.is_none()
         && (!spec.purpose.is_migration()
@@ -186,7 +189,10 @@ async fn find_violations(ctx: &TaskContext, is_cutover: bool) -> Result<Violatio
     } else {
         // The plan of a verification has the target's own definitions.
         TargetTables::new(
-            plan.tables.iter().map(|it| it.target.clone()).collect(),
+            plan.tables
+                .iter()
+                .map(|table| table.target.clone())
+                .collect(),
             spec,
         )
     };
@@ -195,7 +201,7 @@ async fn find_violations(ctx: &TaskContext, is_cutover: bool) -> Result<Violatio
         return Ok(found);
     }
     let checkpoint = schema_check::load_checkpoint(ctx).await?;
-    keys.retain(|it| it.needs_scan(plan, spec, &checkpoint));
+    keys.retain(|key| key.needs_scan(plan, spec, &checkpoint));
     let mut pacer = Pacer::new(ctx, is_cutover);
     let open = Box::pin(without_satisfied(&*target, plan, &mut pacer, &keys)).await;
     for key in open {
@@ -235,9 +241,12 @@ async fn without_satisfied<'a>(
     pacer: &mut Pacer<'_>,
     keys: &'a [TargetKey<'a>],
 ) -> Vec<&'a TargetKey<'a>> {
-    let requests = Vec::from_iter(keys.iter().map(|it| it.orphans(plan, &pacer.ctx.job.spec)));
+    let requests = Vec::from_iter(
+        keys.iter()
+            .map(|key| key.orphans(plan, &pacer.ctx.job.spec)),
+    );
     let mut counts = Vec::new();
-    for batch in row_count::batches(&requests, |it| &it.table) {
+    for batch in row_count::batches(&requests, |request| &request.table) {
         let counted = match batch {
             [_] => None,
             _ => pacer
@@ -245,7 +254,10 @@ async fn without_satisfied<'a>(
                 .await
                 .ok(),
         };
-        let mut rows = counted.into_iter().flatten().map(|it| it.map(|it| it.rows));
+        let mut rows = counted
+            .into_iter()
+            .flatten()
+            .map(|count| count.map(|counted| counted.rows));
         counts.extend(batch.iter().map(|_| rows.next().flatten()));
     }
     let open = keys
@@ -262,8 +274,9 @@ fn target_keys<'a>(
     is_cutover: bool,
 ) -> Vec<TargetKey<'a>> {
     let tables = (0u32..).map(TableNo).zip(&plan.tables);
-    let numbers =
-        BTreeMap::from_iter(tables.filter_map(|(no, it)| Some((stored.find(it)?.place(), no))));
+    let numbers = BTreeMap::from_iter(
+        tables.filter_map(|(no, table)| Some((stored.find(table)?.place(), no))),
+    );
     let pending = if is_cutover {
         plan.tables_with_cutover_keys()
     } else {
@@ -274,7 +287,12 @@ fn target_keys<'a>(
         let child = numbers.get(&table.place()).copied();
         let planned = child.filter(|no| pending.contains(no)).into_iter();
         let planned = planned.flat_map(|no| &plan.table(no).target.foreign_keys);
-        let planned = planned.filter(|key| table.foreign_keys.iter().all(|it| it.name != key.name));
+        let planned = planned.filter(|key| {
+            table
+                .foreign_keys
+                .iter()
+                .all(|other| other.name != key.name)
+        });
         for (at, key) in table.foreign_keys.iter().chain(planned).enumerate() {
             let parent = stored.named(key.references_schema.as_ref(), &key.references_table);
             keys.push(TargetKey {
@@ -282,12 +300,14 @@ fn target_keys<'a>(
                 key,
                 child,
                 referenced: parent,
-                parent: parent.and_then(|it| numbers.get(&it.place())).copied(),
+                parent: parent
+                    .and_then(|parent| numbers.get(&parent.place()))
+                    .copied(),
                 is_pending: at >= table.foreign_keys.len(),
             });
         }
     }
-    keys.retain(|it| it.tables().next().is_some() && !it.key.references_columns.is_empty());
+    keys.retain(|key| key.tables().next().is_some() && !key.key.references_columns.is_empty());
     keys
 }
 
@@ -314,7 +334,7 @@ impl TargetKey<'_> {
         let is_planned = self.child.is_some_and(|no| {
             let mut planned = plan.table(no).target.foreign_keys.iter();
             (spec.reverse.is_some() || plan.has_created(spec, no))
-                && planned.any(|it| it.columns == self.key.columns)
+                && planned.any(|key| key.columns == self.key.columns)
         });
         if !is_planned {
             return true;
@@ -407,12 +427,13 @@ impl TargetKey<'_> {
             && !spec.allow_changing_source
             && self.tables().all(is_whole);
         let (child, parent) = (plan.table(child), &plan.table(parent).source);
-        let original = child.source.foreign_keys.iter().find(|it| {
-            let columns = it
+        let original = child.source.foreign_keys.iter().find(|other| {
+            let columns = other
                 .columns
                 .iter()
                 .filter_map(|name| child.target_column(name));
-            it.parent() == parent.place() && columns.map(|it| &it.name).eq(&self.key.columns)
+            other.parent() == parent.place()
+                && columns.map(|column| &column.name).eq(&self.key.columns)
         });
         let Some(original) = original.filter(|_| applies) else {
             return Ok(false);
@@ -433,7 +454,7 @@ async fn first_value(
     table.columns = key
         .columns
         .iter()
-        .map(|it| table.column(it).cloned())
+        .map(|name| table.column(name).cloned())
         .collect::<Option<_>>()?;
     for column in &mut table.columns {
         column.generated = None;
@@ -470,10 +491,10 @@ fn lacks_parent_sql(
         // A reading session does not see the operators of a case-insensitive type.
         let (dialect, column) = (
             engine.dialect(),
-            definition.and_then(|it| it.column(referenced)),
+            definition.and_then(|table| table.column(referenced)),
         );
         let folds = dialect.case_insensitive_type().is_some()
-            && column.is_some_and(|it| dialect.folds_case(it));
+            && column.is_some_and(|column| dialect.folds_case(column));
         let [own, referenced] = [own, referenced].map(quoted);
         terms.push(format!("{own} IS NOT NULL"));
         list.push(format!("{referenced} AS sterna_k{at}"));
@@ -483,7 +504,7 @@ fn lacks_parent_sql(
             format!("sterna_k{at} = {own}")
         });
     }
-    let matches_full = key.native.iter().any(|it| it.contains(") MATCH FULL"));
+    let matches_full = key.native.iter().any(|sql| sql.contains(") MATCH FULL"));
     format!(
         "({}) AND NOT EXISTS (SELECT 1 FROM (SELECT {} FROM {parent}) AS sterna_parent WHERE {})",
         terms.join(if matches_full { " OR " } else { " AND " }),

@@ -113,7 +113,8 @@ impl FirstPass {
     }
 
     pub(super) async fn read_rows(range: &RangeReader<'_>) -> Result<FirstPass> {
-        let [mut source_keys, mut target_keys] = [range; 2].map(|it| Box::new(KeySpool::new(it)));
+        let [mut source_keys, mut target_keys] =
+            [range; 2].map(|range| Box::new(KeySpool::new(range)));
         let ((source_sums, source_rows), (target_sums, target_rows)) = tokio::try_join!(
             Box::pin(hash_rows(
                 range,

@@ -158,8 +158,8 @@ impl<'a> RangeReader<'a> {
     /// Returns whether other tasks are sure to compare further key ranges of the table.
     pub(crate) fn is_partial_key_range(&self) -> bool {
         let ranges = &self.ranges;
-        let lacks_an_end =
-            ranges.iter().all(|it| it.from.is_some()) || ranges.iter().all(|it| it.until.is_some());
+        let lacks_an_end = ranges.iter().all(|range| range.from.is_some())
+            || ranges.iter().all(|range| range.until.is_some());
         !ranges.is_empty() && lacks_an_end && !self.is_hash_slice()
     }
 
@@ -204,7 +204,10 @@ impl<'a> RangeReader<'a> {
             MonitoredSide::Source => row_scope::source_condition(self.ctx, &self.scope),
             MonitoredSide::Target => row_scope::target_condition(&self.scope),
         };
-        let keys = self.key_conditions.as_ref().map(|it| &it[end as usize]);
+        let keys = self
+            .key_conditions
+            .as_ref()
+            .map(|conditions| &conditions[end as usize]);
         self.unfiltered_request(end).matching(match (scope, keys) {
             (Some(scope), Some(keys)) => Some(format!("({scope}) AND {keys}")),
             (scope, keys) => scope.or_else(|| keys.cloned()),
@@ -549,7 +552,7 @@ pub(crate) fn target_read_request(
 /// original values in the columns with an accepted loss.
 fn former_source_losses(spec: &JobSpec, table: &TablePlan) -> Vec<Vec<PossibleLoss>> {
     let name = table.source.full_name();
-    let mut unlike = Vec::from_iter(spec.reverse.iter().flat_map(|it| &it.unlike));
+    let mut unlike = Vec::from_iter(spec.reverse.iter().flat_map(|reverse| &reverse.unlike));
     unlike.retain(|(table, _)| *table == name);
     if unlike.is_empty() {
         return Vec::new();

@@ -182,7 +182,11 @@ fn former_keys(
     open: &BTreeMap<u128, KeyRows>,
 ) -> BTreeSet<u128> {
     let mut keys = BTreeSet::new();
-    for change in changes.iter().rev().filter(|it| !it.unchanged.is_empty()) {
+    for change in changes
+        .iter()
+        .rev()
+        .filter(|change| !change.unchanged.is_empty())
+    {
         if let (Some(old), Some(new)) = (&change.old, &change.new) {
             let (old, new) = (hash_row(hasher, old).key, hash_row(hasher, new).key);
             if old != new && (open.contains_key(&new) || keys.contains(&new)) {

@@ -290,9 +290,10 @@ async fn compare_with_plan(
         let table = now
             .tables
             .iter()
-            .find(|it| it.source.full_name() == lost.object);
-        let is_current = table.is_some_and(|it| {
-            it.target
+            .find(|table| table.source.full_name() == lost.object);
+        let is_current = table.is_some_and(|table| {
+            table
+                .target
                 .checks
                 .iter()
                 .any(|check| Some(&check.expression) == lost.expected.as_ref())
@@ -300,7 +301,7 @@ async fn compare_with_plan(
         if is_current
             && !changed
                 .iter()
-                .any(|it| it.object == lost.object && it.kind == lost.kind)
+                .any(|other| other.object == lost.object && other.kind == lost.kind)
         {
             changed.push(lost);
         }
@@ -315,7 +316,10 @@ pub(crate) async fn find_lost_checks(
 ) -> Result<Vec<SchemaDifference>> {
     let (plan, spec, mut lost) = (ctx.plan()?, &ctx.job.spec, Vec::new());
     if checkpoint.resynced.is_none()
-        || plan.tables.iter().all(|it| it.target.checks.is_empty())
+        || plan
+            .tables
+            .iter()
+            .all(|table| table.target.checks.is_empty())
         || !is_same_dialect(plan)
         || !(spec.makes_tables() || spec.adopt || spec.mirrors_schema())
     {
@@ -331,8 +335,9 @@ pub(crate) async fn find_lost_checks(
             continue;
         };
         for check in &table.target.checks {
-            if !found.checks.iter().any(|it| {
-                (it.name == check.name && !it.name.is_empty()) || it.expression == check.expression
+            if !found.checks.iter().any(|other| {
+                (other.name == check.name && !other.name.is_empty())
+                    || other.expression == check.expression
             }) {
                 lost.push(SchemaDifference {
                     object: table.source.full_name(),

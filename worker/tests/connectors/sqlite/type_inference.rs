@@ -304,7 +304,7 @@ async fn edge_case_database_can_be_read_for_other_engines() {
         };
         let plan = common::plan::build_plan(catalog, &job, 7, 1).expect("a plan");
         let omissions = OmissionScript::from_plan(&plan).omissions;
-        assert!(omissions.iter().any(|it| it.name == "v_broken"));
+        assert!(omissions.iter().any(|omission| omission.name == "v_broken"));
         let all = [Loss::StorageClass, Loss::InvalidText, Loss::NumberRange];
         for table in &plan.tables {
             let strict = read_rows(&source, &table.source, &[]).await;

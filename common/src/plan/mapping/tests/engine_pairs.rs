@@ -343,8 +343,11 @@ fn a_check_that_passes_non_ascii_text_needs_acceptance() {
         let mapped =
             map_with(&[&source], Engine::Mysql, Engine::Postgres, |_| {}).expect("mappable");
         assert_eq!(mapped.tables[0].0.checks.len(), 1, "{collation}");
-        let omission = mapped.omissions.iter().find(|it| it.name == "known on t");
-        let consequence = omission.and_then(|it| it.to_item().consequence());
+        let omission = mapped
+            .omissions
+            .iter()
+            .find(|omission| omission.name == "known on t");
+        let consequence = omission.and_then(|omission| omission.to_item().consequence());
         assert_eq!(consequence, expected, "{collation}");
     }
 }

@@ -60,7 +60,8 @@ impl<'a> Context<'a> {
             expr = prefixed(expr, UnaryOperator::Plus)?;
         }
         // The parser lets `~` bind less tightly than `*`.
-        prefixed(expr, UnaryOperator::BitwiseNot).filter(|it| !matches!(it, Expr::BinaryOp { .. }))
+        prefixed(expr, UnaryOperator::BitwiseNot)
+            .filter(|operand| !matches!(operand, Expr::BinaryOp { .. }))
     }
 
     pub(crate) fn is_bit_operation(&self, expr: &'a Expr) -> bool {
@@ -104,7 +105,9 @@ impl<'a> Context<'a> {
     fn bit_chain(&mut self, expr: &'a Expr) -> Result<Value> {
         let (operands, mut operators) = split_chain(expr);
         // `^` binds more tightly than arithmetic.
-        let has_xor = operators.iter().any(|it| it.0 == Operation::BitXor);
+        let has_xor = operators
+            .iter()
+            .any(|operator| operator.0 == Operation::BitXor);
         let mut values = Vec::new();
         for operand in operands {
             if has_xor && matches!(operand, Expr::BinaryOp { .. }) {
@@ -183,7 +186,7 @@ impl<'a> Context<'a> {
         let width = if self.source_is_strict() { 32 } else { 64 };
         let is_in_range = count
             .as_integer()
-            .is_some_and(|it| (0..width).contains(&it));
+            .is_some_and(|count| (0..width).contains(&count));
         if !is_in_range && !self.has_unsigned_bits() {
             self.caveat("the engines shift by a negative or large number of bits differently");
         }

@@ -200,7 +200,7 @@ impl<'a> Context<'a> {
             (None, None) => value
                 .literal
                 .as_ref()
-                .filter(|it| !it.contains('.'))
+                .filter(|literal| !literal.contains('.'))
                 .map(|_| 0),
         };
         let is_instant =
@@ -259,7 +259,7 @@ impl<'a> Context<'a> {
             })
         ) || seconds
             .as_integer()
-            .is_some_and(|it| i32::try_from(it).is_ok());
+            .is_some_and(|seconds| i32::try_from(seconds).is_ok());
         if !has_31_bits {
             self.caveat(RANGE_CAVEAT);
         }

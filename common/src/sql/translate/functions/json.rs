@@ -102,7 +102,9 @@ impl<'a> Context<'a> {
             (Some(key), _) if self.source.typing != Typing::Coercing => {
                 key_step(key).map(|step| vec![step])
             }
-            (_, Some(index)) => u16::try_from(index).ok().map(|it| vec![Step::Index(it)]),
+            (_, Some(index)) => u16::try_from(index)
+                .ok()
+                .map(|index| vec![Step::Index(index)]),
             _ => None,
         };
         steps.map_or_else(|| unsupported(format!("the JSON path {path}")), Ok)

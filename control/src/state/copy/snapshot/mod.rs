@@ -275,7 +275,7 @@ impl Job {
                 let tables = self.plan.iter().flat_map(|plan| &plan.tables);
                 let named = (0u32..)
                     .zip(tables)
-                    .filter(|(_, it)| names.contains(&it.source.full_name()));
+                    .filter(|(_, table)| names.contains(&table.source.full_name()));
                 self.snapshot.unproven = named.map(|(no, _)| TableNo(no)).collect();
             }
             _ => return false,

@@ -165,7 +165,10 @@ impl Job {
         Some(TableRange {
             table: plan.table(spec.table).source.full_name(),
             key: spec.key,
-            ranges: partitions.into_iter().flat_map(|it| it.ranges).collect(),
+            ranges: partitions
+                .into_iter()
+                .flat_map(|partition| partition.ranges)
+                .collect(),
             keys: Vec::new(),
             target_key: target_key(plan, spec.table).unwrap_or_default(),
         })

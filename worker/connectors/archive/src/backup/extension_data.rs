@@ -61,7 +61,7 @@ async fn read_index(link: Option<&ChainLink>) -> Result<Vec<StoredTable>> {
     };
     let text = link.folder.read(&index.stored).await?;
     let entries: Vec<IndexEntry> = serde_json::from_slice(&text).map_err(|_| damaged())?;
-    if entries.iter().map(|it| it.pages.len()).sum::<usize>() != files.len() {
+    if entries.iter().map(|entry| entry.pages.len()).sum::<usize>() != files.len() {
         return Err(damaged());
     }
     let mut files = files
@@ -92,7 +92,7 @@ impl ArchivedExtensionData {
             for StoredTable { entry, .. } in &mut tables {
                 let at = earlier
                     .iter()
-                    .position(|it| it.entry.table.name == entry.table.name);
+                    .position(|stored| stored.entry.table.name == entry.table.name);
                 entry.table.is_undated =
                     at.is_none_or(|at| earlier.remove(at).entry.pages != entry.pages);
             }
@@ -111,7 +111,7 @@ impl ArchivedExtensionData {
 #[async_trait]
 impl ExtensionReader for ArchivedExtensionData {
     fn tables(&self) -> Vec<ExtensionTable> {
-        Vec::from_iter(self.tables.iter().map(|it| it.entry.table.clone()))
+        Vec::from_iter(self.tables.iter().map(|stored| stored.entry.table.clone()))
     }
 
     /// Reads all rows, so that the trial before a restore finds a damaged file.
@@ -119,8 +119,10 @@ impl ExtensionReader for ArchivedExtensionData {
         let stored = self
             .tables
             .iter()
-            .find(|it| it.entry.table.name == table.name);
-        self.unread = stored.map(|it| it.files.clone()).unwrap_or_default();
+            .find(|stored| stored.entry.table.name == table.name);
+        self.unread = stored
+            .map(|stored| stored.files.clone())
+            .unwrap_or_default();
         Ok(())
     }
 

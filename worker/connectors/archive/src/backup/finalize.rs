@@ -324,7 +324,7 @@ async fn write_schema(
                 .ddl
                 .incomplete
                 .iter()
-                .filter_map(|it| it.split(": ").next());
+                .filter_map(|reason| reason.split(": ").next());
             notes.extend(
                 why.map(|why| format!("times near schema changes may not be restorable: {why}")),
             );
@@ -352,7 +352,7 @@ async fn build_manifest(
         .parent
         .as_ref()
         .and(checkpoint.as_ref())
-        .map(|it| &it.altered);
+        .map(|checkpoint| &checkpoint.altered);
     let mut schema = final_schema(records, &start.schema, altered).await?;
     let table_changes = record_schema_changes(&mut schema, &start, checkpoint.as_ref());
     let known = (&start, checkpoint.as_ref());
@@ -415,7 +415,11 @@ async fn files_outside_tables(
     if has_large_objects(&schema.objects) {
         files.extend(large_objects::finished_files(records).await?);
     }
-    if schema.objects.iter().any(|it| it.kind == OBJECT_KIND) {
+    if schema
+        .objects
+        .iter()
+        .any(|object| object.kind == OBJECT_KIND)
+    {
         let path = extension_data::RECORD_PATH;
         let listed: Option<Vec<DataObject>> = records.get(path).await?;
         files.extend(listed.ok_or_else(|| missing_record_error(records, path))?);

@@ -81,7 +81,11 @@ async fn read_index(link: Option<&ChainLink>) -> Result<Index> {
             let entries: Vec<IndexEntry> =
                 serde_json::from_slice(&link.folder.read(&file.stored).await?)
                     .map_err(|_| damaged("cannot be parsed"))?;
-            index.extend(entries.into_iter().map(|it| (it.object.number, it)));
+            index.extend(
+                entries
+                    .into_iter()
+                    .map(|entry| (entry.object.number, entry)),
+            );
         }
     }
     Ok(index)
@@ -92,7 +96,7 @@ fn list(index: &Index, range: RangeInclusive<u32>) -> Vec<LargeObject> {
         index
             .range(range)
             .take(LISTED_MAX)
-            .map(|(_, it)| it.object.clone()),
+            .map(|(_, entry)| entry.object.clone()),
     )
 }
 
@@ -125,8 +129,8 @@ impl ArchivedLargeObjects {
             let mut earlier = read_index(Some(parent)).await?;
             is_undetermined = !earlier
                 .values()
-                .map(|it| &it.object)
-                .eq(index.values().map(|it| &it.object));
+                .map(|entry| &entry.object)
+                .eq(index.values().map(|entry| &entry.object));
             earlier.append(&mut index);
             index = earlier;
         }

@@ -40,7 +40,11 @@ impl ChangedParts {
         affects: impl Fn(&Part) -> bool,
     ) -> Option<Version> {
         let sides = [&self.passed, &self.pending];
-        match sides.map(|parts| parts.iter().any(|it| *it == Part::Unknown || affects(it))) {
+        match sides.map(|parts| {
+            parts
+                .iter()
+                .any(|part| *part == Part::Unknown || affects(part))
+        }) {
             [true, true] => None,
             [true, false] => Some(Version::Later),
             [false, true] => Some(Version::Earlier),
@@ -86,11 +90,15 @@ impl TableVersions<'_> {
             ..Selection::default()
         };
         for pair in self.column_pairs() {
-            let has_name = |name: &str| pair.iter().flatten().any(|it| is_same_name(it, name));
+            let has_name = |name: &str| {
+                pair.iter()
+                    .flatten()
+                    .any(|column| is_same_name(column, name))
+            };
             let differs = changes.iter().filter_map(changed_column).any(has_name);
             let version = parts.version(
                 differs,
-                |it| matches!(it, Part::Column(name) if has_name(name)),
+                |part| matches!(part, Part::Column(name) if has_name(name)),
             )?;
             selection.columns.push((pair, version));
         }
@@ -140,7 +148,7 @@ impl TableVersions<'_> {
             self.after
                 .columns
                 .iter()
-                .any(|it| is_same_name(&it.name, name))
+                .any(|column| is_same_name(&column.name, name))
         };
         self.parts.passed.iter().any(|passed| {
             self.parts
@@ -206,7 +214,7 @@ impl TableVersions<'_> {
             Part::DroppedKey => (differs || is_named) && old.is_some(),
             // A key loses a dropped column, and a column's definition can include a CHECK constraint.
             Part::Column(column) if differs => {
-                let drops = |it: &C| matches!(it, C::DropColumn(it) if is_same_name(it, column));
+                let drops = |change: &C| matches!(change, C::DropColumn(change) if is_same_name(change, column));
                 let uses = |text: &String| mentions(&text.to_lowercase(), &column.to_lowercase());
                 (changes.iter().any(drops) && old.iter().any(uses))
                     || (!is_named && old.iter().chain(&new).any(uses))

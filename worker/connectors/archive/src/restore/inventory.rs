@@ -57,7 +57,7 @@ impl OpenBackup {
         if is_cross_engine(self.schema.engine, spec) {
             return;
         }
-        for value in objects.iter().filter(|it| it.is_value()) {
+        for value in objects.iter().filter(|object| object.is_value()) {
             let name = &value.name;
             if self.gaps.unknown_sequences.contains(name) && spec.excluding(value).is_none() {
                 let note = format!(
@@ -117,12 +117,15 @@ impl OpenBackup {
                 Item::excluded(kind, name)
             });
         };
-        let chosen = spec.choose(schema.engine, schema.tables.iter().map(|it| &it.schema));
-        for name in schema.tables.iter().map(|it| it.schema.full_name()) {
+        let chosen = spec.choose(
+            schema.engine,
+            schema.tables.iter().map(|table| &table.schema),
+        );
+        for name in schema.tables.iter().map(|table| table.schema.full_name()) {
             list("table", &name, chosen.contains(&name));
         }
         let selected = BTreeSet::from_iter(objects.iter().map(SchemaObject::title));
-        for object in schema.objects.iter().filter(|it| !it.is_state()) {
+        for object in schema.objects.iter().filter(|object| !object.is_state()) {
             list(
                 &object.kind,
                 &object.name,

@@ -32,28 +32,28 @@ pub(super) struct Selection {
 }
 
 pub(super) fn key_names(table: &TableSchema) -> impl Iterator<Item = &str> {
-    let indexes = table.indexes.iter().map(|it| it.name.as_str());
-    let checks = table.checks.iter().map(|it| it.name.as_str());
+    let indexes = table.indexes.iter().map(|index| index.name.as_str());
+    let checks = table.checks.iter().map(|check| check.name.as_str());
     indexes
         .chain(checks)
-        .chain(table.foreign_keys.iter().map(|it| it.name.as_str()))
+        .chain(table.foreign_keys.iter().map(|key| key.name.as_str()))
 }
 
 /// Returns a text with all names that the keys called `name` refer to, if the table has such a key.
 pub(super) fn key_text(table: &TableSchema, name: &str) -> Option<String> {
     let mut words: Vec<String> = Vec::new();
-    for index in table.indexes.iter().filter(|it| it.name == name) {
+    for index in table.indexes.iter().filter(|index| index.name == name) {
         words.extend(index.key_clause(|column| column.name.clone()));
         words.push(index.native.clone().unwrap_or_default());
     }
-    for key in table.foreign_keys.iter().filter(|it| it.name == name) {
+    for key in table.foreign_keys.iter().filter(|key| key.name == name) {
         words.push(key.columns.join(" "));
         if key.references_table == table.name {
             words.extend([table.name.clone(), key.references_columns.join(" ")]);
         }
     }
-    let checks = table.checks.iter().filter(|it| it.name == name);
-    words.extend(checks.map(|it| it.expression.clone()));
+    let checks = table.checks.iter().filter(|check| check.name == name);
+    words.extend(checks.map(|check| check.expression.clone()));
     (!words.is_empty()).then(|| words.join(" "))
 }
 
@@ -97,8 +97,8 @@ impl<'a> NativeDdl<'a> {
         let names = |sql: &str| {
             let quoted = syntax
                 .tokens(sql)
-                .filter(|it| it.kind == TokenKind::QuotedIdentifier);
-            Vec::from_iter(quoted.map(|it| it.value()))
+                .filter(|token| token.kind == TokenKind::QuotedIdentifier);
+            Vec::from_iter(quoted.map(|token| token.value()))
         };
         let body = &create[range];
         for range in syntax.split_top_level(body, &[',']) {
@@ -107,7 +107,7 @@ impl<'a> NativeDdl<'a> {
             let part = if syntax.first_token(item)?.kind == TokenKind::QuotedIdentifier {
                 ddl.columns.entry(name).or_default()
             } else if item.starts_with("CONSTRAINT")
-                && table.checks.iter().any(|it| it.name == name)
+                && table.checks.iter().any(|check| check.name == name)
             {
                 ddl.checks.entry(name).or_default()
             } else {
@@ -118,7 +118,7 @@ impl<'a> NativeDdl<'a> {
         for statement in statements {
             let part = match names(statement)
                 .into_iter()
-                .rfind(|it| table.column(it).is_some())
+                .rfind(|name| table.column(name).is_some())
             {
                 Some(name) => ddl.columns.entry(name).or_default(),
                 None => &mut ddl.rest,
@@ -129,9 +129,9 @@ impl<'a> NativeDdl<'a> {
     }
 
     fn join(&self, parts: &[&Fragments<'_>]) -> String {
-        let items = Vec::from_iter(parts.iter().flat_map(|it| it.items.clone())).join(",\n  ");
+        let items = Vec::from_iter(parts.iter().flat_map(|part| part.items.clone())).join(",\n  ");
         let mut script = format!("{}\n  {items}\n{}", self.head, self.tail);
-        for statement in parts.iter().flat_map(|it| &it.statements) {
+        for statement in parts.iter().flat_map(|part| &part.statements) {
             script.extend([";\n", *statement]);
         }
         script
@@ -140,11 +140,11 @@ impl<'a> NativeDdl<'a> {
 
 impl Selection {
     pub(super) fn has(&self, version: Version) -> bool {
-        let columns = self.columns.iter().map(|(_, it)| it);
+        let columns = self.columns.iter().map(|(_, version)| version);
         let mut all = columns
             .chain(self.keys.values())
             .chain([&self.name, &self.options]);
-        all.any(|it| *it == version)
+        all.any(|other| *other == version)
     }
 
     /// Returns the index of the definition that supplies a part, given the part's text in each.
@@ -162,7 +162,7 @@ impl Selection {
             let columns = self
                 .columns
                 .iter()
-                .filter(|(pair, it)| *it == other && pair[0] != pair[1]);
+                .filter(|(pair, version)| *version == other && pair[0] != pair[1]);
             let table = (self.name == other).then_some(&tables[*side].name);
             let mut invalid = columns
                 .filter_map(|(pair, _)| pair[*side].as_ref())
@@ -212,7 +212,11 @@ impl Selection {
         let (mut parts, mut pairs) = (Vec::<&Fragments<'_>>::new(), Vec::new());
         for (pair, version) in &self.columns {
             let found = [0usize, 1].map(|side| ddl[side].columns.get(pair[side].as_ref()?));
-            let side = self.side(tables, *version, found.map(|it| it.map(Fragments::text)))?;
+            let side = self.side(
+                tables,
+                *version,
+                found.map(|part| part.map(Fragments::text)),
+            )?;
             if let Some(name) = &pair[side] {
                 table.columns.push(tables[side].column(name)?.clone());
                 parts.extend(found[side]);
@@ -222,21 +226,23 @@ impl Selection {
         parts.push(&ddl[frame].rest);
         let mut sides = BTreeMap::new();
         for (name, version) in &self.keys {
-            let side = self.side(tables, *version, tables.map(|it| key_text(it, name)))?;
+            let side = self.side(tables, *version, tables.map(|table| key_text(table, name)))?;
             sides.insert(name.clone(), (side, *version));
         }
-        table.indexes = merge_keys(&sides, [&before.indexes, &after.indexes], |it: &Index| {
-            &it.name
-        });
+        table.indexes = merge_keys(
+            &sides,
+            [&before.indexes, &after.indexes],
+            |index: &Index| &index.name,
+        );
         table.checks = merge_keys(
             &sides,
             [&before.checks, &after.checks],
-            |it: &CheckConstraint| &it.name,
+            |check: &CheckConstraint| &check.name,
         );
         table.foreign_keys = merge_keys(
             &sides,
             [&before.foreign_keys, &after.foreign_keys],
-            |it: &ForeignKey| &it.name,
+            |key: &ForeignKey| &key.name,
         );
         for check in &table.checks {
             parts.extend(ddl[sides.get(&check.name)?.0].checks.get(&check.name));
@@ -261,7 +267,7 @@ fn merge_keys<T: Clone>(
         );
     }
     merged.sort_by_key(|key: &T| {
-        let earlier = keys[0].iter().position(|it| name(it) == name(key));
+        let earlier = keys[0].iter().position(|other| name(other) == name(key));
         earlier
             .filter(|_| sides[name(key)].1 != Version::Later)
             .unwrap_or(usize::MAX)

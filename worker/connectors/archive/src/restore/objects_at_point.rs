@@ -65,7 +65,8 @@ impl ObjectEvidence {
             };
             // The contents of an object follow its definition.
             let is_later = *decided.entry(title.clone()).or_insert(is_later);
-            let differs = before.map(|it| &it.statements) != after.map(|it| &it.statements);
+            let differs =
+                before.map(|object| &object.statements) != after.map(|object| &object.statements);
             undated.extend((differs && !is_dated && !object.is_state()).then_some(title));
             objects.extend(if is_later { after } else { before }.cloned());
         }
@@ -101,7 +102,9 @@ impl ObjectEvidence {
                 self.has_later_tables
             }
             _ => {
-                before.or(after).is_some_and(|it| self.follows_tables(it))
+                before
+                    .or(after)
+                    .is_some_and(|object| self.follows_tables(object))
                     && !after.is_some_and(awaits_table)
             }
         }

@@ -231,12 +231,14 @@ impl OpenBackup {
     fn lineage(&self, name: &str) -> TableLineage {
         let mut lineage = TableLineage::default();
         let partial = self.gaps.altered_later.get(name);
-        let mut name = partial.map_or(name, |it| it.final_name.as_str()).to_owned();
+        let mut name = partial
+            .map_or(name, |partial| partial.final_name.as_str())
+            .to_owned();
         for (link, timeline) in self.timelines.iter().enumerate().rev() {
             let is_last = link + 1 == self.timelines.len();
             let partial = partial.filter(|_| is_last);
             let earlier = partial
-                .map(|it| &it.earlier)
+                .map(|partial| &partial.earlier)
                 .or(timeline.altered.get(&name));
             let split = earlier.map_or(0, |earlier| earlier.files);
             let run = |files: Range<usize>, alterations: &Arc<[EarlierDefinition]>| ChangeFileRun {
@@ -246,12 +248,15 @@ impl OpenBackup {
                 alterations: Arc::clone(alterations),
             };
             let later: Option<Arc<[EarlierDefinition]>> = match partial {
-                Some(partial) => partial.later.clone().map(|it| Arc::from(vec![it])),
+                Some(partial) => partial
+                    .later
+                    .clone()
+                    .map(|definition| Arc::from(vec![definition])),
                 None => Some(Arc::clone(&lineage.alterations)),
             };
             lineage
                 .runs
-                .extend(later.map(|it| run(split..usize::MAX, &it)));
+                .extend(later.map(|alterations| run(split..usize::MAX, &alterations)));
             if let Some(earlier) = earlier {
                 lineage.alterations = lineage
                     .alterations
@@ -389,7 +394,11 @@ impl OpenBackup {
 
     /// Returns notes that give the time of the rows of the tables that the change log does not cover.
     pub(crate) fn describe_deferred_tables(&self) -> Vec<String> {
-        let Some(full) = self.manifest.as_deref().filter(|it| it.to.is_some()) else {
+        let Some(full) = self
+            .manifest
+            .as_deref()
+            .filter(|manifest| manifest.to.is_some())
+        else {
             return Vec::new();
         };
         let mut by_time: BTreeMap<String, Vec<String>> = BTreeMap::new();

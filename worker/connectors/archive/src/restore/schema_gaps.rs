@@ -129,7 +129,7 @@ impl SchemaGaps {
         let mut unknown = self.undetermined_objects.clone();
         if spec.restores_some() && self.incomplete.is_none() {
             let selected = schema.objects_for(spec, &mut Vec::new());
-            unknown.retain(|title, _| selected.iter().any(|it| it.title() == *title));
+            unknown.retain(|title, _| selected.iter().any(|object| object.title() == *title));
         }
         unknown.extend(undetermined.clone());
         if !unknown.is_empty() && !options.any(|option| option == NEAREST_OPTION) {

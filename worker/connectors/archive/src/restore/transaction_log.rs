@@ -88,7 +88,11 @@ pub async fn read_table_effects(
         return Ok(effects);
     };
     let mut earlier = None;
-    if schema.changes.iter().any(|it| it.tables.contains(&name)) {
+    if schema
+        .changes
+        .iter()
+        .any(|change| change.tables.contains(&name))
+    {
         let mut timeline = SchemaTimeline::read_lineage(&link.folder, &link.manifest).await?;
         earlier = timeline.altered.remove(&name);
     }
@@ -101,8 +105,8 @@ pub async fn read_table_effects(
     for (no, object) in stored.objects.iter().enumerate() {
         let definition = earlier
             .as_ref()
-            .filter(|it| no < it.files)
-            .map_or(&table.schema, |it| &it.table);
+            .filter(|earlier| no < earlier.files)
+            .map_or(&table.schema, |earlier| &earlier.table);
         let layout = Arc::new(ParquetLayout::for_changes(
             definition,
             table.form,
@@ -136,8 +140,12 @@ pub(super) async fn find_later_layouts(
         let Some(earlier) = timeline.altered.get(&name) else {
             continue;
         };
-        let stored = link.manifest.tables.iter().find(|it| it.name == name);
-        let Some(object) = stored.and_then(|it| it.objects.get(earlier.files)) else {
+        let stored = link
+            .manifest
+            .tables
+            .iter()
+            .find(|stored| stored.name == name);
+        let Some(object) = stored.and_then(|stored| stored.objects.get(earlier.files)) else {
             continue;
         };
         let layout = Arc::new(ParquetLayout::for_changes(

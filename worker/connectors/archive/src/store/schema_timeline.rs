@@ -99,7 +99,7 @@ impl SchemaTimeline {
             let is_renamed = self
                 .altered
                 .get(&name)
-                .is_some_and(|it| it.table.full_name() != name);
+                .is_some_and(|earlier| earlier.table.full_name() != name);
             if !is_renamed && !self.created.contains(&name) {
                 continue;
             }

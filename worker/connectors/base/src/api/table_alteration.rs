@@ -98,10 +98,10 @@ impl TableAlteration {
         let validated = key
             .native
             .as_deref()
-            .and_then(|it| it.strip_suffix(" NOT VALID"));
+            .and_then(|sql| sql.strip_suffix(" NOT VALID"));
         let mut keys = self.after.target.foreign_keys.iter();
         if validated.is_some()
-            && keys.any(|it| it.name == key.name && it.native.as_deref() == validated)
+            && keys.any(|other| other.name == key.name && other.native.as_deref() == validated)
         {
             return false;
         }

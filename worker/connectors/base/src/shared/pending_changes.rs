@@ -25,8 +25,14 @@ impl<'a> PendingColumns<'a> {
     /// Compares an alteration with the names of the table's `existing` columns. If it only swaps
     /// or reuses names, all of it is pending: the target's column order may differ from the plan's.
     pub fn new(table: &'a TableAlteration, existing: &[&str]) -> Result<Self> {
-        let [before, after] = [&table.before, &table.after]
-            .map(|plan| BTreeSet::from_iter(plan.target.columns.iter().map(|it| it.name.as_str())));
+        let [before, after] = [&table.before, &table.after].map(|plan| {
+            BTreeSet::from_iter(
+                plan.target
+                    .columns
+                    .iter()
+                    .map(|column| column.name.as_str()),
+            )
+        });
         let planned = existing
             .iter()
             .copied()
@@ -133,18 +139,18 @@ impl PendingTables {
         let plans = alteration
             .tables
             .iter()
-            .flat_map(|it| [&it.before, &it.after]);
+            .flat_map(|table| [&table.before, &table.after]);
         plans.map(|plan| plan.target.place()).collect()
     }
 
     /// Fails if a table is missing, or if another one has its new name.
     pub fn new(alteration: &SchemaAlteration, existing: &BTreeSet<TableRef>) -> Result<Self> {
         let tables = &alteration.tables;
-        let old_names = BTreeSet::from_iter(tables.iter().map(|it| it.before.target.place()));
+        let old_names = BTreeSet::from_iter(tables.iter().map(|table| table.before.target.place()));
         let is_done = !old_names.is_subset(existing)
             && tables
                 .iter()
-                .all(|it| existing.contains(&it.after.target.place()));
+                .all(|table| existing.contains(&table.after.target.place()));
         let (mut current, mut renames) = (Vec::new(), Vec::new());
         for table in tables {
             let (old, new) = (table.before.target.place(), table.after.target.place());

@@ -19,13 +19,13 @@ impl<'a> Replacement<'a> {
     /// Returns `None` if the table is new to the job, whose tables are `plans`.
     pub fn find(plans: &'a [TablePlan], staging: &'a TablePlan) -> Option<Self> {
         let name = staging.source.place();
-        let live = plans.iter().find(|it| it.source.place() == name)?;
+        let live = plans.iter().find(|plan| plan.source.place() == name)?;
         Some(Self { live, staging })
     }
 
     pub fn of_swap(plans: &'a [TablePlan], swap: &'a TableSwap) -> Option<Self> {
         Self::find(plans, &swap.beside)
-            .filter(|it| it.live.target.place() == swap.table.target.place())
+            .filter(|table| table.live.target.place() == swap.table.target.place())
     }
 
     /// Returns the old and the new planned definition.
@@ -50,10 +50,10 @@ impl<'a> Replacement<'a> {
             .target
             .checks
             .iter()
-            .filter(|it| it.name.is_empty());
+            .filter(|check| check.name.is_empty());
         checks.retain(|(name, _)| {
             let mut planned = self.planned().flat_map(|table| &table.checks);
-            let is_planned = planned.any(|it| it.name.eq_ignore_ascii_case(name))
+            let is_planned = planned.any(|check| check.name.eq_ignore_ascii_case(name))
                 || (is_generated(name) && unnamed.next().is_some());
             !is_planned
         });
@@ -63,7 +63,7 @@ impl<'a> Replacement<'a> {
     pub fn ensure_columns_planned(self, mut columns: Vec<String>) -> Result<()> {
         columns.retain(|name| {
             let mut planned = self.planned().flat_map(|table| &table.columns);
-            !planned.any(|it| it.name.eq_ignore_ascii_case(name))
+            !planned.any(|column| column.name.eq_ignore_ascii_case(name))
         });
         if columns.is_empty() {
             return Ok(());

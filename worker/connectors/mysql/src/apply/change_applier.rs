@@ -145,10 +145,15 @@ impl ApplyBackend for MysqlApplyEngine {
         let existing = existing_columns_of_each(session, database, &targets).await?;
         for (no, mut columns) in tables.iter().zip(existing) {
             let plan = find_table_plan(&self.tables, *no)?;
-            let planned =
-                Vec::from_iter(plan.target.columns.iter().map(|it| it.name.to_lowercase()));
-            columns
-                .retain(|it| it.generated.is_none() && !planned.contains(&it.name.to_lowercase()));
+            let planned = Vec::from_iter(
+                plan.target
+                    .columns
+                    .iter()
+                    .map(|column| column.name.to_lowercase()),
+            );
+            columns.retain(|column| {
+                column.generated.is_none() && !planned.contains(&column.name.to_lowercase())
+            });
             if !columns.is_empty() {
                 writers.push((
                     *no,

@@ -184,7 +184,7 @@ pub(crate) fn parse_foreign_keys(
             continue;
         };
         key.references_schema
-            .take_if(|it| it.eq_ignore_ascii_case(database));
+            .take_if(|schema| schema.eq_ignore_ascii_case(database));
         keys.push(key);
     }
     keys.sort_by_key(|key| key.name.to_uppercase());

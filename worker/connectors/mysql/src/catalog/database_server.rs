@@ -80,8 +80,8 @@ async fn supported_options(
 ) -> Result<String> {
     let setting = |name: &str| {
         locale
-            .and_then(|it| it.settings.get(name))
-            .map(|it| quote_string(it))
+            .and_then(|locale| locale.settings.get(name))
+            .map(|value| quote_string(value))
     };
     let charset = setting("CHARACTER SET").unwrap_or_else(|| "utf8mb4".to_owned());
     let mut options = format!("CHARACTER SET {charset}");

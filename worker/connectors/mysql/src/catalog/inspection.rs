@@ -265,7 +265,7 @@ pub(crate) async fn read_other_database(
         table.schema = Some(database.to_owned());
         for key in &mut table.foreign_keys {
             let schema = key.references_schema.take().or(table.schema.clone());
-            key.references_schema = schema.filter(|it| *it != host.database);
+            key.references_schema = schema.filter(|name| *name != host.database);
         }
     }
     Ok(tables)

@@ -127,15 +127,15 @@ async fn enumerate_database(
     rows.retain(|[kind, name, _]| {
         let known = OPTIONAL_LISTINGS
             .into_iter()
-            .find(|it| kind == "CATALOG" && name == it.0);
+            .find(|listing| kind == "CATALOG" && name == listing.0);
         optional.extend(known.map(listing));
         known.is_none()
     });
     rows.extend(read_rows(session, optional).await?);
     rows.sort();
     rows.dedup();
-    let versioned = rows.iter().filter(|it| it[0] == "SYSTEM VERSIONED");
-    let mut versioned = Vec::from_iter(versioned.map(|it| it[1].as_str()));
+    let versioned = rows.iter().filter(|row| row[0] == "SYSTEM VERSIONED");
+    let mut versioned = Vec::from_iter(versioned.map(|row| row[1].as_str()));
     versioned.retain(|name| spec.chooses(&host.table_ref(database, name).to_string()));
     let items = find_histories(session, database, spec, &versioned).await?;
     let entries = rows
@@ -148,7 +148,9 @@ async fn enumerate_database(
 
 /// Lists the further catalogs that describe the contents of databases. Plugins only add status.
 fn other_catalogs_query() -> String {
-    let known = DETAIL_CATALOGS.split(' ').chain(LISTINGS.map(|it| it.0));
+    let known = DETAIL_CATALOGS
+        .split(' ')
+        .chain(LISTINGS.map(|listing| listing.0));
     format!(
         "SELECT 'CATALOG', table_name FROM information_schema.columns WHERE table_schema = \
          'information_schema' AND table_name NOT IN ('{}') AND table_name NOT LIKE 'INNODB%' AND \
@@ -178,7 +180,7 @@ fn classify(
     (host, database): (&MysqlHost, &str),
     spec: &JobSpec,
 ) -> Option<CatalogEntry> {
-    let [as_table, table] = [&name, &table].map(|it| host.table_ref(database, it).to_string());
+    let [as_table, table] = [&name, &table].map(|name| host.table_ref(database, name).to_string());
     let as_object = host.object_name(database, &name);
     let kind = kind.to_lowercase();
     Some(match kind.as_str() {

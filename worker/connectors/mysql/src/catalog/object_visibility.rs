@@ -31,7 +31,7 @@ pub(crate) async fn find_hidden_objects(
     let mut hidden: Vec<NotVisible> = Vec::new();
     for database in session.job_databases(spec).await? {
         for found in find_in_database(session, &grants, &database, tables).await? {
-            if hidden.iter().all(|it| it.fix != found.fix) {
+            if hidden.iter().all(|other| other.fix != found.fix) {
                 hidden.push(found);
             }
         }

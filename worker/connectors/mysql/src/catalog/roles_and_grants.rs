@@ -120,13 +120,13 @@ pub(crate) async fn read_rules(
     let global = read_global_rules(session, &accounts, &own, scope).await?;
     let holders = global
         .iter()
-        .filter(|it| is_server && it.kind == AccessKind::Attribute);
-    grantees.extend(holders.map(|it| it.account.clone()));
+        .filter(|rule| is_server && rule.kind == AccessKind::Attribute);
+    grantees.extend(holders.map(|rule| rule.account.clone()));
     // A failback leaves out the accounts of the target's unrelated databases.
-    if is_server && spec.is_none_or(|it| it.reverse.is_none()) {
+    if is_server && spec.is_none_or(|spec| spec.reverse.is_none()) {
         let ordinary = accounts
             .iter()
-            .filter(|(name, it)| !it.is_admin && **name != own);
+            .filter(|(name, account)| !account.is_admin && **name != own);
         grantees.extend(ordinary.map(|(name, _)| name.clone()));
     }
     let listed = match scope {
@@ -149,8 +149,8 @@ pub(crate) async fn read_rules(
     for name in &grantees {
         let lines: Vec<[String; 1]> = query(session, &format!("SHOW GRANTS FOR {name}")).await?;
         rules.extend(match is_server {
-            true => qualified_rules(name, &lines.concat(), &databases, &objects, |it| {
-                *name != own && would_select(it, host, spec)
+            true => qualified_rules(name, &lines.concat(), &databases, &objects, |pattern| {
+                *name != own && would_select(pattern, host, spec)
             }),
             false => privilege_rules(name, &lines.concat(), &databases[0], &objects),
         });
@@ -235,8 +235,10 @@ fn global_rules(account: &str, lines: &[String]) -> Vec<AccessRule> {
 /// Returns whether the job would select a database that is named like a grant's pattern.
 fn would_select(pattern: &str, host: &MysqlHost, spec: Option<&JobSpec>) -> bool {
     let name = pattern.replace('\\', "");
-    host.selection.as_ref().is_some_and(|it| it.selects(&name))
-        && spec.is_none_or(|it| !it.excludes_database(&name))
+    host.selection
+        .as_ref()
+        .is_some_and(|selection| selection.selects(&name))
+        && spec.is_none_or(|spec| !spec.excludes_database(&name))
 }
 
 /// Returns an account's privileges in the selected `databases`. Those on the system's databases and on
@@ -285,7 +287,7 @@ fn qualified_object(database: &str, object: &str) -> String {
 
 /// Returns the database or pattern of a privilege that names one.
 pub(crate) fn granted_database(rule: &AccessRule) -> Option<String> {
-    parse_grant(&rule.grant, &rule.account).map(|it| it.database)
+    parse_grant(&rule.grant, &rule.account).map(|grant| grant.database)
 }
 
 fn unsupported(kind: AccessKind, account: &str, what: &str) -> AccessRule {

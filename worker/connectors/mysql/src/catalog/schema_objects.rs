@@ -77,9 +77,9 @@ fn excluded_or_transformed(
     let tables = Vec::from_iter(
         tables
             .iter()
-            .filter(|it| it.schema.iter().all(|name| name == database)),
+            .filter(|table| table.schema.iter().all(|name| name == database)),
     );
-    let names: Vec<String> = tables.iter().map(|it| it.full_name()).collect();
+    let names: Vec<String> = tables.iter().map(|table| table.full_name()).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
     let (chosen, _) = spec.select(&names);
     let chosen: BTreeSet<&str> = chosen.into_iter().collect();
@@ -221,9 +221,13 @@ pub(crate) async fn refresh_sequence_values(
     database: &str,
     objects: &mut [SchemaObject],
 ) -> Result<()> {
-    let values = Vec::from_iter(objects.iter_mut().filter(|it| it.kind == SEQUENCE_VALUE));
-    let mut batch = QueryBatch::new(values.iter().map(|it| {
-        let (database, name) = session.host().locate(database, &it.kind, &it.name);
+    let values = Vec::from_iter(
+        objects
+            .iter_mut()
+            .filter(|object| object.kind == SEQUENCE_VALUE),
+    );
+    let mut batch = QueryBatch::new(values.iter().map(|object| {
+        let (database, name) = session.host().locate(database, &object.kind, &object.name);
         sequence_state_sql(&database, name)
     }));
     for object in values {

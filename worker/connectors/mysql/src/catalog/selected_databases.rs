@@ -16,7 +16,7 @@ pub(crate) fn require_same_names(spec: &JobSpec) -> Result<()> {
     let ends = [&spec.source, &spec.target];
     let what = if ends
         .iter()
-        .any(|it| it.databases().is_none() || it.engine() != Some(Engine::Mysql))
+        .any(|end| end.databases().is_none() || end.engine() != Some(Engine::Mysql))
     {
         "the URL option `databases` needs a MySQL or MariaDB server with that option on both sides"
     } else if !spec.schema_map.is_empty() {
@@ -119,7 +119,7 @@ fn qualify(found: &mut CollectedObjects, database: &str) {
     let notes = found.notes.items.iter_mut().map(|item| &mut item.note);
     for note in notes
         .chain(&mut found.notes.texts)
-        .filter(|it| !it.is_empty())
+        .filter(|note| !note.is_empty())
     {
         *note = format!("database {database}: {note}");
     }

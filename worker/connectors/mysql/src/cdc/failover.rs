@@ -67,7 +67,7 @@ pub(crate) async fn lineage(host: &MysqlHost, origin: &SourceOrigin) -> Result<L
     let reached = |gtid: &Gtid| {
         let of_same_server = applied
             .iter()
-            .filter(|it| **it == gtid.clone().with_number(it.number()));
+            .filter(|other| **other == gtid.clone().with_number(other.number()));
         of_same_server.map(Gtid::number).max()
     };
     Ok(if needed.is_empty() {

@@ -240,7 +240,7 @@ pub(crate) async fn confirm_table_dropped(host: &MysqlHost, table: &TableRef) ->
     if host
         .selection
         .as_ref()
-        .is_some_and(|it| !it.selects(database))
+        .is_some_and(|selection| !selection.selects(database))
     {
         let what =
             format!("the job has tables in database {database}, which its patterns do not select");

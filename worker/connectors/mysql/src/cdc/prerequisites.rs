@@ -286,7 +286,7 @@ async fn find_unsupported_storage(
     let selected = BTreeSet::from_iter(
         tables
             .iter()
-            .map(|it| host.table_ref(database_of(&host.database, it), &it.name)),
+            .map(|table| host.table_ref(database_of(&host.database, table), &table.name)),
     );
     for (table, row) in session.query_tables(&sql).await? {
         let cell = |at: usize| row.get(at).cloned().flatten().unwrap_or_default();

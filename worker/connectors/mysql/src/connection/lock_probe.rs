@@ -105,7 +105,10 @@ impl LockProbe for MysqlLockProbe {
         let deadline_ms = limits::STATEMENT_DEADLINE_MS;
         let outputs = self.session.run_statements(&queries, deadline_ms).await?;
         let counter = |name: &str| {
-            let row = outputs[1].rows.iter().find(|it| text_column(it, 0) == name);
+            let row = outputs[1]
+                .rows
+                .iter()
+                .find(|row| text_column(row, 0) == name);
             row.map_or(0, |row| number_column(row, 1))
         };
         let listed = outputs[0].rows.iter();
@@ -128,10 +131,12 @@ impl LockProbe for MysqlLockProbe {
             session.status.is_waiting = waits_for_lock(process);
             session.status.is_blocking = row_lock_waits.iter().any(|(_, id)| *id == session.id);
             let tables = Arc::clone(&session.tables);
-            let mut waiters = others.values().filter(|it| names_any_table(it, &tables));
+            let mut waiters = others
+                .values()
+                .filter(|other| names_any_table(other, &tables));
             if runs_ddl(process) {
                 // A session of the same account may be another worker's DDL.
-                let has_waiter = waiters.any(|it| it.get(USER) != process.get(USER));
+                let has_waiter = waiters.any(|waiter| waiter.get(USER) != process.get(USER));
                 session.status.is_blocking |=
                     has_waiter || (session.status.is_waiting && may_block);
                 altered.extend(session.tables.iter().cloned());
@@ -204,7 +209,7 @@ impl MysqlLockProbe {
     ) -> Result<()> {
         loop {
             let mut tables = BTreeSet::new();
-            for session in holders.iter().filter(|it| !it.status.is_blocking) {
+            for session in holders.iter().filter(|holder| !holder.status.is_blocking) {
                 tables.extend(session.tables.difference(&skipped).cloned());
             }
             let tables = Vec::from_iter(tables);

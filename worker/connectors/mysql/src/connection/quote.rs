@@ -38,7 +38,7 @@ pub(crate) fn table_name(default: &str, table: &TableSchema) -> String {
 /// Returns the quoted name of a table, with its database only if it specifies one.
 pub(crate) fn quote_relative(table: &TableRef) -> String {
     let parts = table.schema.iter().chain([&table.name]);
-    Vec::from_iter(parts.map(|it| quote_ident(it))).join(".")
+    Vec::from_iter(parts.map(|part| quote_ident(part))).join(".")
 }
 
 /// Returns a utf8mb4 string literal in hexadecimal form.

@@ -41,7 +41,8 @@ fn split_identifier(text: &str) -> Option<(&str, &str)> {
 /// Converts a quoted name to the table's name in a job.
 pub(super) fn full_name(quoted: &str, default_database: &str) -> Option<String> {
     let (database, table) = split_name(quoted)?;
-    let [database, table] = [database, table].map(|it| it[1..it.len() - 1].replace("``", "`"));
+    let [database, table] =
+        [database, table].map(|name| name[1..name.len() - 1].replace("``", "`"));
     Some(if database == default_database {
         table
     } else {

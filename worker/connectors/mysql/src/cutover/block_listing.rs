@@ -28,7 +28,11 @@ pub(crate) async fn list_covering(host: &MysqlHost, role: Role) -> Result<WriteB
     let mut databases = Vec::from_iter(host.selection.is_none().then(|| host.database.clone()));
     for (name, covers_others) in find_control_tables(&mut session).await? {
         if !databases.contains(&name)
-            && (covers_others || host.selection.as_ref().is_some_and(|it| it.selects(&name)))
+            && (covers_others
+                || host
+                    .selection
+                    .as_ref()
+                    .is_some_and(|selection| selection.selects(&name)))
         {
             databases.push(name);
         }
@@ -38,13 +42,15 @@ pub(crate) async fn list_covering(host: &MysqlHost, role: Role) -> Result<WriteB
         let is_own = host
             .selection
             .as_ref()
-            .map_or(database == host.database, |it| it.selects(&database));
+            .map_or(database == host.database, |selection| {
+                selection.selects(&database)
+            });
         match list_in(&mut session, &database).await? {
             // A block without tables counts as covering all of them.
             WriteBlockListing::Known(blocks) => all.extend(
                 blocks
                     .into_iter()
-                    .filter(|it| is_own || !it.tables.is_empty()),
+                    .filter(|block| is_own || !block.tables.is_empty()),
             ),
             unknown if is_own => return Ok(unknown),
             WriteBlockListing::Unknown(_) => {}

@@ -104,7 +104,7 @@ async fn list(
             collation: cells.next()?,
         };
         // An ASCII body means the same in UTF-8.
-        if event.has_foreign_names() && cells.next().is_some_and(|it| it.is_ascii()) {
+        if event.has_foreign_names() && cells.next().is_some_and(|body| body.is_ascii()) {
             "utf8mb4".clone_into(&mut event.charset);
         }
         Some(event)
@@ -173,7 +173,11 @@ async fn alter(
 ) -> Result<Option<Error>> {
     let mut refused = None;
     for events in events.chunks(EVENTS_PER_REQUEST) {
-        let statements = Vec::from_iter(events.iter().flat_map(|it| it.alter_statements(status)));
+        let statements = Vec::from_iter(
+            events
+                .iter()
+                .flat_map(|event| event.alter_statements(status)),
+        );
         lease.still_ours().await?;
         let outcomes = session.run_each(&statements).await?;
         for (outcome, statement) in outcomes.into_iter().zip(&statements) {
@@ -205,7 +209,7 @@ pub(super) async fn check_replicated(
         let found = "no event was disabled by the server's own replication";
         return Ok(Check::passed(name, work.end, found));
     };
-    let names = Vec::from_iter(events.iter().map(|it| it.full_name.clone()));
+    let names = Vec::from_iter(events.iter().map(|event| event.full_name.clone()));
     let found = format!(
         "this server disabled events when it received them as a replica: {}",
         format_name_list(&names)
@@ -242,8 +246,8 @@ pub(super) async fn check(
             .iter()
             .any(|privilege| grants.on_server(privilege));
         // Only MariaDB can prepare ALTER EVENT in every version.
-        let is_misread = |it: &Event| !session.info.mariadb && it.has_foreign_names();
-        events.retain(|it| (!sets_definer && it.definer != own) || is_misread(it));
+        let is_misread = |event: &Event| !session.info.mariadb && event.has_foreign_names();
+        events.retain(|event| (!sets_definer && event.definer != own) || is_misread(event));
     }
     if events.is_empty() {
         return Ok(Check::passed(
@@ -255,7 +259,7 @@ pub(super) async fn check(
     let names = Vec::from_iter(
         events
             .into_iter()
-            .map(|it| host.object_name(&it.database, &it.name)),
+            .map(|event| host.object_name(&event.database, &event.name)),
     );
     if scope.is_shared() {
         let found = format!(

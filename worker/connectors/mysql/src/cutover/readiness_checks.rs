@@ -347,12 +347,12 @@ impl<'a> MysqlCutoverChecker<'a> {
         lacking.retain(|privilege| {
             databases
                 .iter()
-                .any(|it| !grants.might_allow(privilege, it))
+                .any(|database| !grants.might_allow(privilege, database))
         });
-        databases.retain(|it| {
+        databases.retain(|database| {
             lacking
                 .iter()
-                .any(|privilege| !grants.might_allow(privilege, it))
+                .any(|privilege| !grants.might_allow(privilege, database))
         });
         if lacking.is_empty() {
             return Ok(self.passed(name, "the user can apply replicated changes"));

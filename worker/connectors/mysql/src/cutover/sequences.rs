@@ -180,7 +180,11 @@ pub(crate) async fn advance_named(
     advances: &[SequenceAdvance],
 ) -> Result<()> {
     let mut session = host.open_new(role, SessionUse::Ddl).await?;
-    let queries = Vec::from_iter(advances.iter().map(|it| next_value_query(host, it)));
+    let queries = Vec::from_iter(
+        advances
+            .iter()
+            .map(|advance| next_value_query(host, advance)),
+    );
     let rows = query_each(&mut session, &queries).await?;
     let moves = Vec::from_iter(advances.iter().zip(rows).filter_map(|(advance, row)| {
         let next = row.into_iter().next().flatten()?;
@@ -232,7 +236,7 @@ async fn advance_past_rows(
         );
         let Some(sequence) = existing
             .iter()
-            .find(|it| **it == local || it.as_str() == written)
+            .find(|sequence| **sequence == local || sequence.as_str() == written)
         else {
             continue;
         };
@@ -470,7 +474,7 @@ async fn continue_sequences(
     let existing = BTreeMap::from_iter(
         existing
             .iter()
-            .map(|it| (it.to_string(), qualified_name(host, it))),
+            .map(|sequence| (sequence.to_string(), qualified_name(host, sequence))),
     );
     let moves = sequences.iter().filter_map(|value| {
         let (name, next) = (existing.get(&value.name)?, value.next.cast_signed());

@@ -70,7 +70,7 @@ pub(super) async fn list(
                 && let Some((_, argument)) = sql.split_once("nextval(")
                 && let Some(sequence) = sequences
                     .iter_mut()
-                    .find(|it| argument.contains(&(quote_ident(&it.name.name) + ")")))
+                    .find(|sequence| argument.contains(&(quote_ident(&sequence.name.name) + ")")))
             {
                 sequence.column = Some((no, column.name.clone()));
             }
@@ -125,9 +125,9 @@ pub(crate) async fn round_to_series(
     let mut session = super::open_session(host, work).await?;
     for sequence in read_sequences(&mut session, host).await? {
         let (sign, size) = (sequence.increment.signum(), sequence.increment.abs().max(1));
-        let mut named = values.iter_mut().filter(|it| it.table.is_none());
+        let mut named = values.iter_mut().filter(|value| value.table.is_none());
         if let Some(current) = sequence.next
-            && let Some(value) = named.find(|it| it.name == sequence.name.name)
+            && let Some(value) = named.find(|value| value.name == sequence.name.name)
         {
             // At the end of a cycle, the position is one past the limit and not in the series.
             let current = match sequence.cycle {

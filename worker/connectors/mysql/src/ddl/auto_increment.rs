@@ -27,7 +27,10 @@ pub(crate) async fn advance_by_insert(
     for counters in counters.chunks(limits::BATCH_TABLES_MAX) {
         let mut statements = Vec::new();
         // A table without transactions would keep the row.
-        for (table, next) in counters.iter().filter(|(it, _)| !it.non_transactional) {
+        for (table, next) in counters
+            .iter()
+            .filter(|(table, _)| !table.non_transactional)
+        {
             let Some(column) = table.columns.iter().find(|column| column.auto_increment) else {
                 continue;
             };

@@ -116,9 +116,9 @@ fn in_one_database<'a>(
     let mut databases = objects
         .iter()
         .take(OBJECTS_MAX)
-        .map(|it| host.locate(default, &it.kind, &it.name).0);
+        .map(|object| host.locate(default, &object.kind, &object.name).0);
     let first = databases.next().unwrap_or_default();
-    let others = databases.take_while(|it| *it == first).count();
+    let others = databases.take_while(|database| *database == first).count();
     (first, &objects[..=others])
 }
 
@@ -168,12 +168,13 @@ async fn has_unrelated_tables(session: &mut MysqlSession, work: &DdlRequest) -> 
         )
     };
     let found = session.query_tables(&sql).await?;
-    let own = work.tables.iter().map(|it| &it.target);
-    let own =
-        BTreeSet::from_iter(own.map(|it| (it.schema.as_ref().filter(|_| has_selection), &it.name)));
-    Ok(found.iter().any(|(it, _)| {
-        !METADATA_TABLES.contains(&it.name.as_str())
-            && !own.contains(&(it.schema.as_ref(), &it.name))
+    let own = work.tables.iter().map(|plan| &plan.target);
+    let own = BTreeSet::from_iter(
+        own.map(|table| (table.schema.as_ref().filter(|_| has_selection), &table.name)),
+    );
+    Ok(found.iter().any(|(table, _)| {
+        !METADATA_TABLES.contains(&table.name.as_str())
+            && !own.contains(&(table.schema.as_ref(), &table.name))
     }))
 }
 
@@ -237,16 +238,17 @@ fn object_statements(
     // A sequence value always exists and is always set again.
     let Some(found) = find_existing(object, existing).filter(|_| !object.is_value()) else {
         // Other tenants keep their series of keys.
-        let is_kept = existing.iter().any(|it| {
+        let is_kept = existing.iter().any(|other| {
             is_alteration(object)
-                && (it.kind.as_str(), &it.name) == (altered_kind(object), &object.name)
-                && (it.kind == "sequence" && work.spec.has_filters() || work.spec.restores_some())
-                && work.spec.leaves_alone(it)
+                && (other.kind.as_str(), &other.name) == (altered_kind(object), &object.name)
+                && (other.kind == "sequence" && work.spec.has_filters()
+                    || work.spec.restores_some())
+                && work.spec.leaves_alone(other)
         });
         let drops_namesake = object.kind.strip_prefix(REMOVAL_PREFIX) == Some("trigger")
-            && existing
-                .iter()
-                .any(|it| it.name == object.name && is_unrelated_trigger(it, &work.tables));
+            && existing.iter().any(|other| {
+                other.name == object.name && is_unrelated_trigger(other, &work.tables)
+            });
         return Ok(if is_kept || drops_namesake {
             Some(Vec::new())
         } else {
@@ -280,11 +282,11 @@ pub(crate) async fn check_namesakes(
     spec: &JobSpec,
 ) -> Result<Option<Check>> {
     const NAME: &str = "object-namesakes";
-    let planned = Vec::from_iter(plan.objects.iter().filter(|it| {
-        it.stage == ObjectStage::AfterData
-            && !it.is_value()
-            && it.kind != SchemaObject::DATABASE
-            && spec.excluding(it).is_none()
+    let planned = Vec::from_iter(plan.objects.iter().filter(|object| {
+        object.stage == ObjectStage::AfterData
+            && !object.is_value()
+            && object.kind != SchemaObject::DATABASE
+            && spec.excluding(object).is_none()
     }));
     if planned.is_empty() {
         return Ok(None);
@@ -295,7 +297,7 @@ pub(crate) async fn check_namesakes(
     let (mut taken, mut kept) = (Vec::new(), Vec::new());
     for object in planned {
         let name = format!("{} {}", object.kind, object.name);
-        match find_existing(object, &existing).filter(|it| !is_same_definition(it, object)) {
+        match find_existing(object, &existing).filter(|found| !is_same_definition(found, object)) {
             Some(found) if is_unrelated_trigger(found, &plan.tables) => taken.push(name),
             Some(_) if spec.target_mode != TargetMode::Recreate => kept.push(name),
             _ => {}
@@ -324,8 +326,9 @@ pub(crate) async fn check_namesakes(
 fn is_unrelated_trigger(found: &SchemaObject, tables: &[TablePlan]) -> bool {
     let owner = found.needs.first().filter(|_| found.kind == "trigger");
     owner.map(|name| name.to_lowercase()).is_some_and(|name| {
-        tables.iter().all(|it| {
-            it.target.name.to_lowercase() != name && it.target.full_name().to_lowercase() != name
+        tables.iter().all(|table| {
+            table.target.name.to_lowercase() != name
+                && table.target.full_name().to_lowercase() != name
         })
     })
 }

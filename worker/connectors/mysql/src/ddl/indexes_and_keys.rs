@@ -190,7 +190,7 @@ fn keep_index_clauses(table: &TableSchema, existing: &[String], leading: &[&Stri
         let is_covered = index
             .columns
             .first()
-            .is_some_and(|it| leading.contains(&&it.name));
+            .is_some_and(|column| leading.contains(&&column.name));
         if is_covered && !index.unique && contains_name(existing, &index.name) {
             clauses += &format!("RENAME INDEX {0} TO {0}, ", quote_ident(&index.name));
         }

@@ -381,7 +381,7 @@ async fn validate_existing_tables(
             let missing = table
                 .columns
                 .iter()
-                .filter(|it| existing.iter().all(|found| found.name != it.name));
+                .filter(|column| existing.iter().all(|found| found.name != column.name));
             if engine == "InnoDB" {
                 let name = table_name(database, table);
                 refuse_missing_columns(table, &name, missing, sql_builder::column_sql)?;
@@ -455,7 +455,7 @@ fn column_difference(column: &Column, found: &Column) -> Option<String> {
         ));
     }
     // MySQL 5.7 has another name for utf8mb3.
-    let charset = |it: &Column| Some(Engine::Mysql.dialect().settled(it.charset.clone()?));
+    let charset = |column: &Column| Some(Engine::Mysql.dialect().settled(column.charset.clone()?));
     if column.charset.is_some() && charset(column) != charset(found) {
         return Some(format!(
             "column {} has character set {}, expected {}",

@@ -95,7 +95,7 @@ async fn find_items(
     if items.is_partitioned
         && !table
             .planned()
-            .any(|it| it.native_options.contains("PARTITION BY"))
+            .any(|table| table.native_options.contains("PARTITION BY"))
     {
         return Err(table.refusal("its partitions", "remove the partitioning"));
     }
@@ -109,7 +109,7 @@ async fn find_items(
     let native = table.live.target.native_ddl.as_deref();
     items
         .checks
-        .retain(|(_, clause)| !native.is_some_and(|it| it.contains(clause.as_str())));
+        .retain(|(_, clause)| !native.is_some_and(|sql| sql.contains(clause.as_str())));
     // In native DDL, only the checks inside column definitions are unnamed.
     table.remove_planned_checks(&mut items.checks, |name| {
         let stem = name.trim_end_matches(char::is_numeric);

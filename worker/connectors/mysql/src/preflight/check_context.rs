@@ -59,13 +59,13 @@ impl MysqlCheckContext<'_> {
             .request
             .objects
             .iter()
-            .filter(|it| it.kind == SchemaObject::DATABASE);
+            .filter(|object| object.kind == SchemaObject::DATABASE);
         let schemas = self
             .request
             .tables
             .iter()
-            .filter_map(|it| it.schema.clone());
-        let mut names = Vec::from_iter(defined.map(|it| it.name.clone()).chain(schemas));
+            .filter_map(|table| table.schema.clone());
+        let mut names = Vec::from_iter(defined.map(|object| object.name.clone()).chain(schemas));
         names.sort();
         names.dedup();
         if self.host.selection.is_none() || names.is_empty() {
@@ -150,10 +150,10 @@ pub(crate) fn is_privilege_error(failed: &MysqlError) -> bool {
 
 /// Combines the results of one check for at least one database: the worst, with the remedies of its equals.
 pub(crate) fn worst_check(mut checks: Vec<Check>) -> Check {
-    checks.sort_by_key(|it| (it.grade != CheckOutcome::Failed, it.code.is_none()));
+    checks.sort_by_key(|check| (check.grade != CheckOutcome::Failed, check.code.is_none()));
     let mut worst = checks.remove(0);
-    checks.retain(|it| it.grade == worst.grade);
-    for fix in checks.into_iter().flat_map(|it| it.fixes) {
+    checks.retain(|check| check.grade == worst.grade);
+    for fix in checks.into_iter().flat_map(|check| check.fixes) {
         if !worst.fixes.contains(&fix) {
             worst.fixes.push(fix);
         }

@@ -67,7 +67,9 @@ pub(crate) async fn check_definers(
     spec: &JobSpec,
 ) -> Result<Option<Check>> {
     let mut objects = plan.objects.clone();
-    objects.retain(|it| it.stage == ObjectStage::AfterData && spec.excluding(it).is_none());
+    objects.retain(|object| {
+        object.stage == ObjectStage::AfterData && spec.excluding(object).is_none()
+    });
     if objects.is_empty() {
         return Ok(None);
     }

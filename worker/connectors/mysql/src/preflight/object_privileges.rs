@@ -113,15 +113,15 @@ fn planned_relations(ctx: &MysqlCheckContext<'_>) -> BTreeSet<String> {
     let views = request
         .objects
         .iter()
-        .filter(|it| it.kind == "view")
-        .map(|it| {
-            let (database, name) = host.locate(&host.database, &it.kind, &it.name);
+        .filter(|object| object.kind == "view")
+        .map(|view| {
+            let (database, name) = host.locate(&host.database, &view.kind, &view.name);
             format!("{}.{}", quote_ident(&database), quote_ident(name))
         });
     request
         .tables
         .iter()
-        .map(|it| table_name(&host.database, it))
+        .map(|table| table_name(&host.database, table))
         .chain(views)
         .collect()
 }
@@ -319,7 +319,7 @@ fn required_privilege(kind: &str) -> Option<&'static str> {
 /// missing on the target.
 async fn objects_to_create(ctx: &mut MysqlCheckContext<'_>) -> Result<Vec<SchemaObject>> {
     let mut objects = ctx.request.objects.clone();
-    objects.retain(|it| it.kind != SchemaObject::DATABASE);
+    objects.retain(|object| object.kind != SchemaObject::DATABASE);
     if objects.is_empty() || ctx.request.replaces() {
         return Ok(objects);
     }
@@ -345,7 +345,7 @@ async fn objects_to_create(ctx: &mut MysqlCheckContext<'_>) -> Result<Vec<Schema
             existing.insert((kind, ctx.host.object_name(&database, &name)));
         }
     }
-    objects.retain(|it| !existing.contains(&(it.kind.clone(), it.name.clone())));
+    objects.retain(|object| !existing.contains(&(object.kind.clone(), object.name.clone())));
     Ok(objects)
 }
 

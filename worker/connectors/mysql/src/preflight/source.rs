@@ -44,7 +44,7 @@ async fn check_selection(ctx: &mut MysqlCheckContext<'_>) -> Result<Option<Check
         .selection
         .as_ref()
         .filter(|_| is_new)
-        .map(|it| it.include.clone())
+        .map(|selection| selection.include.clone())
     else {
         return Ok(None);
     };

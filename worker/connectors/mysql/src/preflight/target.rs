@@ -492,7 +492,8 @@ async fn check_table_name_case(ctx: &mut MysqlCheckContext<'_>) -> Result<Check>
     let name = "table-names";
     let mode = ctx.variable("lower_case_table_names").await?;
     let mut renamed = ctx.target_databases();
-    renamed.retain(|it| mode == "1" && ctx.host.selection.is_some() && it.to_lowercase() != *it);
+    renamed
+        .retain(|name| mode == "1" && ctx.host.selection.is_some() && name.to_lowercase() != *name);
     if !renamed.is_empty() {
         return Ok(ctx
             .failed(name, Code::CheckFound, format_name_list(&renamed))

@@ -65,7 +65,7 @@ pub(crate) async fn check_lock_privilege(
         return Ok(None);
     }
     let failure = probe_lock(session, host, table, "has no key").await?;
-    Ok(failure.map(|it| it.fix(format!("-- or add a primary key to {}", table.name))))
+    Ok(failure.map(|error| error.fix(format!("-- or add a primary key to {}", table.name))))
 }
 
 /// Like [`check_lock_privilege`] for an append's tables of unknown ownership. GTIDs do not waive the

@@ -35,7 +35,7 @@ impl SnapshotDdl {
         if self
             .0
             .try_lock()
-            .is_ok_and(|it| it.1.elapsed() >= SCAN_INTERVAL)
+            .is_ok_and(|last_scan| last_scan.1.elapsed() >= SCAN_INTERVAL)
         {
             self.scan(host, PERIODIC_SCAN_BYTES_MAX).await?;
         }
@@ -64,14 +64,20 @@ impl SnapshotDdl {
             scan.source.within(table.schema.as_ref()),
             table.name.as_str(),
         );
-        let operations = scan.statements.iter().flat_map(|it| &it.operations);
-        let own = operations.filter(|it| source.affects(it, Some(table)));
+        let operations = scan
+            .statements
+            .iter()
+            .flat_map(|statement| &statement.operations);
+        let own = operations.filter(|operation| source.affects(operation, Some(table)));
         // A statement that changes only a comment or an option has no operation.
-        let mut parts = scan.statements.iter().flat_map(|it| &it.parts);
+        let mut parts = scan
+            .statements
+            .iter()
+            .flat_map(|statement| &statement.parts);
         let is_named = parts.any(|(_, name, _)| source.is_table(name, table));
-        own.map(|it| {
-            matches!(it, TableOperation::Alter(..))
-                && it
+        own.map(|operation| {
+            matches!(operation, TableOperation::Alter(..))
+                && operation
                     .clauses()
                     .iter()
                     .all(|clause| keeps_values(clause, columns))
@@ -86,7 +92,9 @@ fn keeps_values(clause: &AlterClause, columns: &[String]) -> bool {
     match clause {
         AlterClause::AddColumn { .. } => true,
         AlterClause::ChangeColumn { name, .. }
-            if !columns.iter().any(|it| equals_ignoring_case(it, name)) =>
+            if !columns
+                .iter()
+                .any(|column| equals_ignoring_case(column, name)) =>
         {
             true
         }

@@ -120,7 +120,7 @@ impl TableIdentities {
             let databases = BTreeSet::from_iter(
                 tables
                     .keys()
-                    .filter_map(|it| it.schema.as_deref())
+                    .filter_map(|table| table.schema.as_deref())
                     .chain([host.database.as_str()]),
             );
             let databases = Vec::from_iter(databases.into_iter().map(text_literal)).join(", ");
@@ -177,7 +177,7 @@ impl TableIdentities {
                 || table_invalidated_error(table, "it may have been altered or replaced");
             let known = self.tables.get(&table.place()).ok_or_else(invalidated)?;
             let created = current.get(position);
-            let has_same_time = created.is_none_or(|it| *it == known.created);
+            let has_same_time = created.is_none_or(|time| *time == known.created);
             // The counters omit a statement that was already running when the snapshot began.
             let is_ambiguous = created.is_none() || known.hides_rename || known.hides_alter;
             let is_quiet = has_same_time && counters == self.counters;

@@ -166,10 +166,10 @@ async fn detach_target_only<'a>(
         target_only::ensure_replaceable(ddl, table).await?;
         target_only::complete_staging_table(ddl, table).await?;
         let mut obsolete = Vec::from_iter(swap.left.iter());
-        obsolete.retain(|it| {
+        obsolete.retain(|old| {
             swaps
                 .iter()
-                .all(|new| new.table.target.place() != it.place())
+                .all(|new| new.table.target.place() != old.place())
         });
         let obsolete = sql_builder::oid_array(obsolete, &ddl.schema);
         // Make the server print schema-qualified names.
@@ -367,12 +367,12 @@ async fn rename_conflicting_relations(
         };
         let unnamed = plans
             .iter()
-            .filter(|it| is_implicit == "true" && !sql_builder::uses_native_ddl(it));
+            .filter(|plan| is_implicit == "true" && !sql_builder::uses_native_ddl(plan));
         let mut left = swap
             .left
             .iter()
             .chain([table])
-            .chain(unnamed.map(|it| &it.target));
+            .chain(unnamed.map(|plan| &plan.target));
         let is_own = left.any(|old| {
             let namespace = old.schema.as_deref().unwrap_or(&ddl.schema);
             old.name == *holder && namespace == schema

@@ -144,7 +144,7 @@ impl RowMatcher {
                 field: fields.get(*at)?.clone(),
                 r#type: columns.get(*at)?.native_type.clone(),
                 folds_more: dialect.folds_case(columns.get(*at)?)
-                    && rows.get(*at).is_some_and(|it| !dialect.equates(it)),
+                    && rows.get(*at).is_some_and(|column| !dialect.equates(column)),
                 is_indexed: indexed.contains(&columns.get(*at)?.name),
             })
         };

@@ -88,7 +88,7 @@ pub(crate) fn time_column(table: &TableSchema) -> Option<String> {
     let calls = table.native_options.strip_prefix(HYPERTABLE)?;
     let column = Syntax::STANDARD.strings(calls).next()?.value();
     let is_ordered = !calls.contains("time_partitioning_func");
-    (is_ordered && table.copied_columns().any(|it| it.name == column)).then_some(column)
+    (is_ordered && table.copied_columns().any(|copied| copied.name == column)).then_some(column)
 }
 
 /// Returns an SQL condition that holds if a hypertable, whose OID is `oid`, has all the rows that it had

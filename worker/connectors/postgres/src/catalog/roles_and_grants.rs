@@ -150,7 +150,10 @@ pub(crate) async fn read_job_rules(
     let mut rules = read_rules(session, default_schema, scope).await?;
     if spec.moves_server() {
         rules.extend(read_database_properties(session).await?);
-        for rule in rules.iter_mut().filter(|it| it.kind == AccessKind::Setting) {
+        for rule in rules
+            .iter_mut()
+            .filter(|rule| rule.kind == AccessKind::Setting)
+        {
             rule.database_wide = false;
             if rule.grant.contains(THIS_DATABASE) {
                 THIS_DATABASE.clone_into(&mut rule.object);

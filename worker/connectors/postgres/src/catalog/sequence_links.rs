@@ -62,7 +62,11 @@ pub(crate) async fn key_sequence_values(
     session: &mut PgSession,
     tables: &[&TableSchema],
 ) -> Result<Vec<Option<u64>>> {
-    let names = Vec::from_iter(tables.iter().map(|it| it.key_sequence(Engine::Postgres)));
+    let names = Vec::from_iter(
+        tables
+            .iter()
+            .map(|table| table.key_sequence(Engine::Postgres)),
+    );
     let literals = Vec::from_iter(names.iter().flatten().map(|name| quote_literal(name)));
     let mut values: BTreeMap<String, String> = BTreeMap::new();
     for literals in literals.chunks(100) {

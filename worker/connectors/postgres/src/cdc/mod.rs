@@ -468,7 +468,7 @@ impl PgChangeStream {
         table.xid = self
             .transaction
             .as_ref()
-            .map_or(0, |it| it.origin.xid as u32);
+            .map_or(0, |transaction| transaction.origin.xid as u32);
         match pgoutput::parse(data)? {
             PgOutputMessage::Insert { new, .. } => self.batcher.insert(table, new)?,
             PgOutputMessage::Update { old, tuples, .. } => {

@@ -289,7 +289,11 @@ impl XidSnapshot {
 pub(crate) fn is_later_snapshot(snapshot: &str, other: &str) -> bool {
     let ended = |text: &str| {
         let parsed = XidSnapshot::parse(text).ok();
-        parsed.map(|it| it.xmax.saturating_sub(it.in_progress.len() as u64))
+        parsed.map(|snapshot| {
+            snapshot
+                .xmax
+                .saturating_sub(snapshot.in_progress.len() as u64)
+        })
     };
     ended(snapshot) > ended(other)
 }

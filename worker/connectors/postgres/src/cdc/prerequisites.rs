@@ -186,13 +186,19 @@ pub(crate) async fn check_publication(
 ) -> Result<()> {
     let logs_generated = |relation: &LeafRelation| {
         tables.get(relation.at).is_some_and(|table| {
-            table.columns.iter().any(|it| it.generated.is_some())
+            table
+                .columns
+                .iter()
+                .any(|column| column.generated.is_some())
                 && (relation.replica_identity == "f" || identity_problem(table, relation).is_some())
         })
     };
     let required = RequiredTables {
         tables: tables.iter().filter(|table| is_logged(table)).collect(),
-        leaves: relations.iter().map(|it| it.name.as_str()).collect(),
+        leaves: relations
+            .iter()
+            .map(|relation| relation.name.as_str())
+            .collect(),
         logs_generated_columns: relations.iter().any(logs_generated),
     };
     let publication = ExternalPublication::new(name, session);
@@ -298,8 +304,8 @@ pub(crate) async fn all_leaf_relations(
     // A table partition that is itself a job table has its own key, which its parents may lack.
     let job_tables: BTreeSet<String> = all
         .iter()
-        .filter(|it| it.is_job_table)
-        .map(|it| it.name.clone())
+        .filter(|relation| relation.is_job_table)
+        .map(|relation| relation.name.clone())
         .collect();
     all.retain(|relation| relation.is_job_table || !job_tables.contains(&relation.name));
     Ok(all)

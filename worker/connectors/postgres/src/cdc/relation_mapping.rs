@@ -45,7 +45,7 @@ impl LayoutEvidence {
             for version in versions.earlier.iter().chain([&versions.planned]).skip(1) {
                 evidence
                     .altering
-                    .extend(version.attributes.iter().map(|it| it.xmin));
+                    .extend(version.attributes.iter().map(|attribute| attribute.xmin));
             }
         }
         evidence
@@ -109,8 +109,8 @@ impl PgChangeStream {
         let origin = self.transaction.as_ref().map(|open| open.origin.clone());
         let origin = origin.unwrap_or_default();
         let versions = self.poller.versions.get(&no);
-        let is_traced = versions.is_some_and(|it| it.around(&origin).is_some());
-        let is_other = !is_partition && versions.is_some_and(|it| it.planned.oid != relation.oid);
+        let is_traced = versions.is_some_and(|versions| versions.around(&origin).is_some());
+        let is_other = !is_partition && versions.is_some_and(|all| all.planned.oid != relation.oid);
         let polled = self
             .poller
             .poll_up_to(&mut self.catalog, &self.tables, relation.oid, &origin);
@@ -180,7 +180,9 @@ impl PgChangeStream {
             return Ok(Some((TableNo(*at as u32), false)));
         }
         let ancestors = self.catalog.partition_ancestors(relation.oid).await?;
-        let planned = ancestors.iter().filter_map(|it| self.table_indexes.get(it));
+        let planned = ancestors
+            .iter()
+            .filter_map(|ancestor| self.table_indexes.get(ancestor));
         let root = planned
             .filter(|at| includes_partitions(&self.tables[**at]))
             .min();
@@ -202,13 +204,17 @@ impl PgChangeStream {
     /// keeps its planned name if the history or a Type message identifies it.
     async fn read_types(&mut self, logged: &mut LoggedTable<'_>, is_traced: bool) -> Result<()> {
         let table = &self.tables[logged.no.0 as usize].source;
-        let planned = self.poller.versions.get(&logged.no).map(|it| &it.planned);
+        let planned = self
+            .poller
+            .versions
+            .get(&logged.no)
+            .map(|versions| &versions.planned);
         let planned = planned
-            .map(|it| Vec::from_iter(it.columns()))
+            .map(|version| Vec::from_iter(version.columns()))
             .unwrap_or_default();
         let mut columns = logged.relation.columns.clone();
         if columns.len() != table.copied_columns().count()
-            || planned.iter().any(|it| it.is_generated)
+            || planned.iter().any(|attribute| attribute.is_generated)
         {
             logged.generated = self.catalog.generated_columns(logged.relation.oid).await?;
         }
@@ -219,7 +225,11 @@ impl PgChangeStream {
                 .map(GeneratedColumnRow::to_relation_column),
         );
         if is_traced {
-            columns.extend(planned.iter().map(|it| RelationColumn::from(*it)));
+            columns.extend(
+                planned
+                    .iter()
+                    .map(|attribute| RelationColumn::from(*attribute)),
+            );
         }
         logged.types = self.catalog.column_types(&columns).await?;
         for (column, found) in columns.iter().zip(&mut logged.types) {
@@ -231,12 +241,14 @@ impl PgChangeStream {
                 found.base = Some(sent.name.clone());
             }
             let name = if planned.is_empty() {
-                let name = table.column(&column.name).map(|it| &it.native_type);
+                let name = table.column(&column.name).map(|column| &column.native_type);
                 name.filter(|name| is_dropped_domain || catalog_type_name(name) == sent.name)
             } else {
                 let key = (column.type_oid, column.modifier);
-                let same = planned.iter().find(|it| (it.type_oid, it.modifier) == key);
-                same.map(|it| &it.type_name)
+                let same = planned
+                    .iter()
+                    .find(|attribute| (attribute.type_oid, attribute.modifier) == key);
+                same.map(|attribute| &attribute.type_name)
             };
             found.r#type = name.cloned().or(found.r#type.take());
         }
@@ -253,7 +265,7 @@ impl PgChangeStream {
         let assigned = self.layouts.assigned.entry(logged.no).or_default();
         *assigned = numbers
             .iter()
-            .filter_map(|it| it.first().copied())
+            .filter_map(|candidates| candidates.first().copied())
             .fold(*assigned, u32::max);
         let columns = &self.tables[logged.no.0 as usize].source.columns;
         let planned = versions.planned.columns().zip(columns);
@@ -264,7 +276,9 @@ impl PgChangeStream {
             if column.generated.is_some() {
                 continue;
             }
-            let found = numbers.iter().position(|it| it.contains(&attribute.number));
+            let found = numbers
+                .iter()
+                .position(|candidates| candidates.contains(&attribute.number));
             let source = if let Some(at) = found {
                 let has_same_text = logged.relation.columns[at].type_oid == attribute.type_oid
                     || prints_alike(&logged.types[at], &logged.types[planned_at]);
@@ -273,7 +287,7 @@ impl PgChangeStream {
                 let at = logged
                     .generated
                     .iter()
-                    .position(|it| it.name == column.name)?;
+                    .position(|generated| generated.name == column.name)?;
                 FieldSource::Column(numbers.len() + at)
             } else {
                 match versions.backfills.get(&attribute.number)? {
@@ -300,12 +314,19 @@ impl PgChangeStream {
             let types = logged
                 .types
                 .iter()
-                .map(|it| it.r#type.as_deref().unwrap_or("?"));
+                .map(|column| column.r#type.as_deref().unwrap_or("?"));
             return Err(describe_columns(
-                relation.columns.iter().map(|it| &*it.name).zip(types),
+                relation
+                    .columns
+                    .iter()
+                    .map(|column| &*column.name)
+                    .zip(types),
             ));
         };
-        let pending = self.poller.pending_changes().find(|it| it.no == logged.no);
+        let pending = self
+            .poller
+            .pending_changes()
+            .find(|change| change.no == logged.no);
         if let Some(change) = pending.filter(|_| self.poller.may_follow_change(&logged.origin)) {
             let schema = self.host.schema_of(plan.source.schema.as_deref());
             let is_renamed = relation.name != plan.source.name || relation.schema != schema;
@@ -314,8 +335,9 @@ impl PgChangeStream {
             let is_uncertain = versions.is_some_and(|(before, after)| {
                 // A backup copies a table with a re-added or replaced column, and restores these rows
                 // only up to the time of that change.
-                let has_readded_column = after.columns().any(|it| {
-                    before.column(it.number).is_none() && before.column_named(&it.name).is_some()
+                let has_readded_column = after.columns().any(|column| {
+                    before.column(column.number).is_none()
+                        && before.column_named(&column.name).is_some()
                 });
                 if self.keeps_history
                     && (has_readded_column || before.has_last_column_replaced_in(after))
@@ -330,7 +352,7 @@ impl PgChangeStream {
                         .zip(numbers)
                         .any(|(column, numbers)| {
                             let planned = before.column_named(&column.name);
-                            planned.is_some_and(|it| numbers != [it.number])
+                            planned.is_some_and(|attribute| numbers != [attribute.number])
                         })
                 })
             });
@@ -351,13 +373,13 @@ impl PgChangeStream {
         let change = self
             .poller
             .pending_changes()
-            .find(|it| it.no == logged.no)?;
+            .find(|change| change.no == logged.no)?;
         let mut relation = logged.relation.clone();
         let key = &plan.source.primary_key;
         let keeps_key = relation
             .columns
             .iter()
-            .all(|it| it.is_identity == key.contains(&it.name));
+            .all(|column| column.is_identity == key.contains(&column.name));
         relation.columns.truncate(plan.source.columns.len());
         match_columns(
             plan,
@@ -458,7 +480,7 @@ fn prints_alike(logged: &ColumnTypeRow, planned: &ColumnTypeRow) -> bool {
         a == b
             || SAME_TEXT_TYPES
                 .iter()
-                .any(|it| it.contains(&a) && it.contains(&b))
+                .any(|types| types.contains(&a) && types.contains(&b))
     })
 }
 

@@ -81,7 +81,7 @@ pub(crate) async fn trace_schema(
         }
         let settled = BTreeSet::from_iter(matched.iter().map(|(table, _)| table.no));
         let mut trace = Box::pin(tracer.build_trace(matched, history, spec)).await?;
-        for table in tables.iter().filter(|it| !settled.contains(&it.no)) {
+        for table in tables.iter().filter(|table| !settled.contains(&table.no)) {
             let stored = history.get(&table.no).cloned();
             trace.unchanged.insert(table.no, stored.unwrap_or_default());
         }
@@ -99,9 +99,12 @@ fn match_definitions<'a>(
     tables: &'a [ExaminedTable],
     definitions: &'a [TableSchema],
 ) -> Vec<DefinedTable<'a>> {
-    let named = definitions
-        .iter()
-        .map(|it| ((host.schema_of(it.schema.as_deref()), it.name.as_str()), it));
+    let named = definitions.iter().map(|table| {
+        (
+            (host.schema_of(table.schema.as_deref()), table.name.as_str()),
+            table,
+        )
+    });
     let named = BTreeMap::from_iter(named);
     let matched = tables.iter().filter_map(|table| {
         let Some(now) = &table.current else {
@@ -160,7 +163,9 @@ impl<'a> SchemaTracer<'a> {
         let request = self.request;
         let lsn = request
             .kept_from
-            .map_or(request.after.order, |it| it.min(request.after.order))
+            .map_or(request.after.order, |kept_from| {
+                kept_from.min(request.after.order)
+            })
             .1;
         match (&table.planned, self.poller.versions.get(&table.no)) {
             (Some(_), Some(stored)) => {
@@ -198,16 +203,19 @@ impl<'a> SchemaTracer<'a> {
                 continue;
             };
             let as_read = definition_as_read(plan, definition, spec);
-            let stored = self.poller.versions.get(&table.no).map(|it| &it.planned);
+            let stored = self
+                .poller
+                .versions
+                .get(&table.no)
+                .map(|versions| &versions.planned);
             let is_altered =
                 table.change().is_some() || table.has_altered_columns() || table.has_new_metadata;
             if !is_altered
                 && TableDifference::by_name(Engine::Postgres, &plan.source, &as_read).is_empty()
             {
-                if stored.is_none_or(|it| it.files != now.files) {
-                    let traced_to = history
-                        .get(&table.no)
-                        .map_or(request.after.order, |it| it.traced_to);
+                if stored.is_none_or(|version| version.files != now.files) {
+                    let known = history.get(&table.no);
+                    let traced_to = known.map_or(request.after.order, |known| known.traced_to);
                     let versions = self.extended_versions(table, now.clone());
                     trace
                         .unchanged
@@ -267,7 +275,9 @@ impl<'a> SchemaTracer<'a> {
         }
         let logged = [RelationColumn::from(attribute)];
         let types = self.catalog.column_types(&logged).await?;
-        let base = types.first().and_then(|it| it.base.as_deref());
+        let base = types
+            .first()
+            .and_then(|column_type| column_type.base.as_deref());
         let digits = match base {
             Some("money") => self.catalog.money_digits().await?,
             _ => 0,
@@ -286,7 +296,7 @@ impl<'a> SchemaTracer<'a> {
             return Ok(Backfill::Unknown);
         }
         let cell = row.cells().next().flatten();
-        Ok(cell.map_or(Backfill::Unknown, |it| Backfill::Value(it.to_vec())))
+        Ok(cell.map_or(Backfill::Unknown, |bytes| Backfill::Value(bytes.to_vec())))
     }
 }
 
@@ -322,10 +332,11 @@ fn trace_renamed_types(
     let renamed = now.columns().filter(|new| {
         planned.column(new.number).is_some_and(|old| {
             (old.type_oid, old.modifier) == (new.type_oid, new.modifier)
-                && (old.type_name != new.type_name || labels.iter().any(|it| it.column == old.name))
+                && (old.type_name != new.type_name
+                    || labels.iter().any(|label| label.column == old.name))
         })
     });
-    traced.renamed_types = renamed.map(|it| it.name.clone()).collect();
+    traced.renamed_types = renamed.map(|column| column.name.clone()).collect();
 }
 
 /// Returns the definition with the types in which the job reads its columns.
@@ -335,7 +346,10 @@ fn definition_as_read(plan: &TablePlan, definition: &TableSchema, spec: &JobSpec
         prepare_canonical_read(&mut table, spec, Engine::Postgres, target);
     }
     if spec.target.is_archive() {
-        table.columns.iter_mut().for_each(|it| it.generated = None);
+        table
+            .columns
+            .iter_mut()
+            .for_each(|column| column.generated = None);
     }
     table
 }

@@ -44,12 +44,14 @@ pub(crate) async fn full_row_logging_sql(
 ) -> Result<Vec<String>> {
     let mut session = host.open(Role::Source, PgPurpose::Read).await?;
     let relations = prerequisites::leaf_relations(&mut session, host, tables).await?;
-    let lacking = relations.iter().filter(|it| it.replica_identity != "f");
-    let statements = lacking.map(|it| match it.can_set_full_identity() {
-        true => prerequisites::identity_remedy(it),
+    let lacking = relations
+        .iter()
+        .filter(|relation| relation.replica_identity != "f");
+    let statements = lacking.map(|relation| match relation.can_set_full_identity() {
+        true => prerequisites::identity_remedy(relation),
         false => format!(
             "-- exclude {}, whose virtual column rules out REPLICA IDENTITY FULL",
-            it.name
+            relation.name
         ),
     });
     Ok(statements.collect())

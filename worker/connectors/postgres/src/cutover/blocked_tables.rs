@@ -77,7 +77,7 @@ pub(super) async fn tables_to_block(
     scope: &BlockScope,
 ) -> Result<Vec<BlockedTable>> {
     let mut relatives = read_relatives(session, host, work).await?;
-    relatives.retain(|it| scope.blocks(&work.tables[it.table_index]));
+    relatives.retain(|relative| scope.blocks(&work.tables[relative.table_index]));
     let (mut whole, mut filtered) = (BTreeSet::new(), BTreeMap::new());
     let inherits_triggers = session.server.has(Feature::PartitionedRowTriggers);
     for relative in &relatives {

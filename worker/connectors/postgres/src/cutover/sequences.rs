@@ -172,7 +172,7 @@ pub(crate) async fn advance_to_values(
         };
     }
     let columns = sequence_columns(&mut session, &table_names_array(host, &work.tables)).await?;
-    let eligible = BTreeSet::from_iter(sequences.iter().map(|it| it.name.as_str()));
+    let eligible = BTreeSet::from_iter(sequences.iter().map(|sequence| sequence.name.as_str()));
     by_name.retain(|name, _| eligible.contains(name));
     let (mut cycling, mut counters) = (BTreeSet::new(), Vec::new());
     for column in columns

@@ -76,7 +76,7 @@ pub(super) async fn list(
             sequence.column = columns.remove(&row.visible_name);
             sequence.is_owned = row.ownership.is_some();
             sequence.is_identity = row.ownership.as_deref() == Some("i");
-            sequence.next = next.iter().flatten().find_map(|it| it.parse().ok());
+            sequence.next = next.iter().flatten().find_map(|text| text.parse().ok());
             sequence.cycle = row.limits.map(|(min, max)| (min.into(), max.into()));
             sequence.limit = Some(row.bound.into());
             sequences.push(sequence);

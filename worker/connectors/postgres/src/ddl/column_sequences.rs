@@ -63,7 +63,11 @@ pub(crate) fn planned_sequence(plan: &TablePlan, column: &Column) -> Option<Owne
     if !column.auto_increment {
         return None;
     }
-    let mut counters = plan.source.columns.iter().filter(|it| it.auto_increment);
+    let mut counters = plan
+        .source
+        .columns
+        .iter()
+        .filter(|column| column.auto_increment);
     let source = counters.find(|source| {
         let target = plan.target_column(&source.name);
         target.is_some_and(|target| target.name == column.name)
@@ -171,7 +175,9 @@ fn integer_max(column: &Column) -> Option<i128> {
 pub(crate) fn ownership_statements(plan: &TablePlan, table: &str, first: &[&str]) -> Vec<String> {
     let mut statements = Vec::new();
     for column in &plan.target.columns {
-        let Some(serial) = planned_sequence(plan, column).filter(|it| it.identity.is_none()) else {
+        let Some(serial) =
+            planned_sequence(plan, column).filter(|sequence| sequence.identity.is_none())
+        else {
             continue;
         };
         let (sequence, column) = (in_target_schema(plan, &serial.name), ident(&column.name));

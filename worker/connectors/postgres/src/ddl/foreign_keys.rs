@@ -113,9 +113,9 @@ async fn validate_keys(host: &PgEndpoint, tables: &[TablePlan]) -> Result<()> {
     .await?;
     let keys = keys
         .into_iter()
-        .filter(|it| it.state == KeyState::NotValidated);
-    let mut statements = Vec::from_iter(keys.map(|it| it.validate));
-    let oids = sql_builder::oid_array(tables.iter().map(|it| &it.target), &host.schema);
+        .filter(|key| key.state == KeyState::NotValidated);
+    let mut statements = Vec::from_iter(keys.map(|key| key.validate));
+    let oids = sql_builder::oid_array(tables.iter().map(|table| &table.target), &host.schema);
     let marked = format!(
         "SELECT format('ALTER TABLE %1$s VALIDATE CONSTRAINT %2$I; COMMENT ON CONSTRAINT %2$I ON %1$s IS %3$L', \
          conrelid::regclass, conname, replace(description, '{AWAITS_VALIDATION}', '')) FROM pg_constraint k JOIN \
@@ -165,8 +165,8 @@ pub(crate) async fn parent_tables(
     let mut parents = Vec::new();
     for name in names {
         let schema = host.schema_of(name.schema.as_deref());
-        let is_named = |it: &&TableSchema| {
-            it.name == name.name && host.schema_of(it.schema.as_deref()) == schema
+        let is_named = |table: &&TableSchema| {
+            table.name == name.name && host.schema_of(table.schema.as_deref()) == schema
         };
         let Some(table) = existing.iter().find(is_named) else {
             parents.push(ParentTable::Missing);

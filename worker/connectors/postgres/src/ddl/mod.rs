@@ -83,9 +83,12 @@ pub(crate) async fn open_session(host: &PgEndpoint, work: &DdlRequest) -> Result
     let is_initial = work.spec.makes_tables()
         && work.spec.reload.is_none()
         && work.spec.include.is_empty()
-        && work.objects.iter().all(|it| it.kind != "event trigger");
+        && work
+            .objects
+            .iter()
+            .all(|object| object.kind != "event trigger");
     // TimescaleDB passes DDL on to chunks in event triggers.
-    let has_hypertables = work.tables.iter().any(|it| it.target.is_hypertable());
+    let has_hypertables = work.tables.iter().any(|table| table.target.is_hypertable());
     if session.server.has_event_triggers && (is_initial || has_hypertables) {
         session
             .scalar_if_available("RESET session_replication_role")

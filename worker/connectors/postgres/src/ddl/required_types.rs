@@ -23,7 +23,12 @@ pub(crate) const EXTEND_SEARCH_PATH: &str = "SELECT set_config('search_path', cu
 /// Returns whether only the target table uses `citext`.
 fn needs_citext(table: &TablePlan) -> bool {
     let dialect = Engine::Postgres.dialect();
-    let has_type = |table: &TableSchema| table.columns.iter().any(|it| dialect.folds_case(it));
+    let has_type = |table: &TableSchema| {
+        table
+            .columns
+            .iter()
+            .any(|column| dialect.folds_case(column))
+    };
     has_type(&table.target) && !has_type(&table.source)
 }
 
@@ -64,7 +69,11 @@ pub(crate) async fn prepare_alteration(
     session: &mut PgSession,
     alteration: &SchemaAlteration,
 ) -> Result<Vec<String>> {
-    if alteration.tables.iter().any(|it| needs_citext(&it.after)) {
+    if alteration
+        .tables
+        .iter()
+        .any(|table| needs_citext(&table.after))
+    {
         session.run(EXTEND_SEARCH_PATH).await?;
     }
     let tables = || alteration.tables.iter();

@@ -17,13 +17,16 @@ pub(super) fn early_schemas(
     default: &str,
 ) -> Vec<String> {
     let mut schemas = target_schemas(tables, default);
-    let Some(last) = objects.iter().rposition(|it| it.kind == "extension") else {
+    let Some(last) = objects
+        .iter()
+        .rposition(|object| object.kind == "extension")
+    else {
         return schemas;
     };
     let planned = objects
         .iter()
-        .filter(|it| it.kind == "schema")
-        .map(|it| it.name.as_str());
+        .filter(|object| object.kind == "schema")
+        .map(|schema| schema.name.as_str());
     let planned = BTreeSet::from_iter(planned.chain([default, "public"]));
     let late = schemas.extract_if(.., |name| {
         !planned.contains(name.as_str()) && !planned.contains(ident(name).as_str())

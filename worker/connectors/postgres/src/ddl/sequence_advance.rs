@@ -253,7 +253,7 @@ pub(crate) async fn advance_named(
         let statements = Vec::from_iter(
             advances
                 .iter()
-                .map(|it| named_advance_sql(it, &host.schema)),
+                .map(|advance| named_advance_sql(advance, &host.schema)),
         );
         // A tied column may have no index.
         session

@@ -161,8 +161,8 @@ impl AccessSync {
         let mut pending = pending_changes(&self.wanted, &existing, &self.own_role);
         let unsettable = existing
             .iter()
-            .filter(|it| it.kind == AccessKind::Owner && it.optional);
-        let unsettable = BTreeSet::from_iter(unsettable.map(|it| &it.object));
+            .filter(|rule| rule.kind == AccessKind::Owner && rule.optional);
+        let unsettable = BTreeSet::from_iter(unsettable.map(|rule| &rule.object));
         for rule in &mut pending {
             rule.grant = rule.grant.replacen(THIS_DATABASE, &self.database, 1);
             // Sterna's role keeps the objects whose owner it could not set, such as a superuser's. A
@@ -248,7 +248,7 @@ impl AccessSync {
         }
         let ddl = &mut self.ddl;
         let existing = read_rules(&mut ddl.session, &ddl.schema, RoleScope::Target).await?;
-        rules.retain(|rule| existing.iter().all(|it| it.grant != rule.grant));
+        rules.retain(|rule| existing.iter().all(|other| other.grant != rule.grant));
         let owners = Vec::from_iter(rules.iter().map(|rule| rule.account.clone()));
         let sql = format!(
             "SELECT DISTINCT r FROM unnest({}) r WHERE current_setting('is_superuser') = 'off' AND \

@@ -86,15 +86,17 @@ pub(crate) async fn complete_staging_table(
         "SELECT x.relname::text, coalesce({add}, pg_get_indexdef(x.oid)) FROM pg_index i JOIN pg_class x \
          ON x.oid = i.indexrelid LEFT JOIN pg_constraint k ON k.conindid = x.oid AND k.contype IN ('p', \
          'u', 'x') WHERE i.indrelid = {old} AND i.indisvalid AND (NOT i.indisprimary OR {}) ORDER BY x.oid",
-        table.planned().all(|it| it.primary_key.is_empty())
+        table
+            .planned()
+            .all(|planned| planned.primary_key.is_empty())
     );
     let mut items = query_pairs(ddl, &sql).await?;
     items.retain(|(name, _)| !table.plans_index(name));
     // A text column that stands for another engine's enum has an unnamed CHECK.
-    let enums = table.live.target.columns.iter().filter(|it| {
-        matches!(it.canonical, CanonicalType::Enum { .. }) && it.native_type == "text"
+    let enums = table.live.target.columns.iter().filter(|column| {
+        matches!(column.canonical, CanonicalType::Enum { .. }) && column.native_type == "text"
     });
-    let enums = sql_builder::text_array(&Vec::from_iter(enums.map(|it| it.name.clone())));
+    let enums = sql_builder::text_array(&Vec::from_iter(enums.map(|column| column.name.clone())));
     let sql = format!(
         "SELECT k.conname::text, {add} FROM pg_constraint k WHERE k.conrelid = {old} AND k.contype = 'c' \
          AND k.convalidated AND k.conname <> '{BOUNDS_CONSTRAINT}' AND NOT EXISTS (SELECT FROM \

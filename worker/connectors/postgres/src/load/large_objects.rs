@@ -155,7 +155,7 @@ impl PgLargeObjectWriter {
             .listed
             .get(&object.number)
             .into_iter()
-            .flat_map(|it| &it.privileges);
+            .flat_map(|listed| &listed.privileges);
         let mut statements = Vec::from_iter(
             former.map(|(role, ..)| format!("REVOKE ALL ON {name} FROM {role} CASCADE")),
         );
@@ -188,7 +188,10 @@ impl PgLargeObjectWriter {
 impl LargeObjectWriter for PgLargeObjectWriter {
     async fn list(&mut self, range: RangeInclusive<u32>) -> Result<Vec<LargeObject>> {
         let objects = list_objects(&mut self.ddl.session, range).await?;
-        self.listed = objects.iter().map(|it| (it.number, it.clone())).collect();
+        self.listed = objects
+            .iter()
+            .map(|object| (object.number, object.clone()))
+            .collect();
         Ok(objects)
     }
 

@@ -19,8 +19,14 @@ pub(crate) async fn predict_refusal(checker: &mut PostgresChecker<'_>) -> Option
         && spec.reverse.is_none()
         && spec.reload.is_none()
         && spec.publication.is_none();
-    let has_triggers = request.tables.iter().any(|it| !it.foreign_keys.is_empty())
-        || request.objects.iter().any(|it| it.kind == "trigger");
+    let has_triggers = request
+        .tables
+        .iter()
+        .any(|table| !table.foreign_keys.is_empty())
+        || request
+            .objects
+            .iter()
+            .any(|object| object.kind == "trigger");
     if !may_reverse || !has_triggers {
         return None;
     }

@@ -48,7 +48,7 @@ impl RowEvaluator for PgEvaluator {
             list.push(format!("{} AS {name}", typed(query, &name, column)));
             names.push(name);
         }
-        let [list, sets, names] = [list, sets, names].map(|it| it.join(", "));
+        let [list, sets, names] = [list, sets, names].map(|parts| parts.join(", "));
         let has_collating_hash = self.0.server.version_num.0 >= 120_000;
         let sql = query.to_sql(
             Engine::Postgres,

@@ -82,7 +82,7 @@ fn check_extension_schemas(
         .request
         .objects
         .iter()
-        .filter(|it| it.kind == "extension")
+        .filter(|object| object.kind == "extension")
     {
         let planned = schema(&object.statements);
         if existing

@@ -234,8 +234,8 @@ fn rows_query(host: &PgEndpoint, horizon: &Horizon<'_>, request: &ReadRequest) -
         .zip(request.canonical.copied_columns());
     let nullable = Vec::from_iter(
         pairs
-            .filter(|(_, it)| it.nullable)
-            .map(|(it, _)| ident(&it.name)),
+            .filter(|(_, column)| column.nullable)
+            .map(|(column, _)| ident(&column.name)),
     );
     let seed = nullable
         .chunks(ARGUMENTS_MAX)
@@ -244,7 +244,8 @@ fn rows_query(host: &PgEndpoint, horizon: &Horizon<'_>, request: &ReadRequest) -
         });
     let (first, second) = (key_hash(table, "1".to_owned()), key_hash(table, seed));
     // Like the change log, and unlike a cast, `concat` keeps the padding of `char(n)`.
-    let key = Vec::from_iter(key_columns(table).map(|it| format!("concat({})", ident(&it.name))));
+    let key =
+        Vec::from_iter(key_columns(table).map(|column| format!("concat({})", ident(&column.name))));
     let key = format!("to_json(ARRAY[{}])::text COLLATE \"C\"", key.join(", "));
     let from = relation(host, request);
     let ranges = Vec::from_iter(row_count::ranges(request).iter().map(|range| {
@@ -321,7 +322,8 @@ mod tests {
 
     #[test]
     fn a_source_horizon_precedes_every_open_transaction() {
-        let parse = |role, marker| Horizon::parse(role, marker).map(|it| (it.end, it.open));
+        let parse =
+            |role, marker| Horizon::parse(role, marker).map(|horizon| (horizon.end, horizon.open));
         assert_eq!(parse(Role::Source, "9:5,7 run"), Some((5, vec![])));
         assert_eq!(parse(Role::Target, "9:5,7 run"), Some((9, vec![5, 7])));
         assert_eq!(parse(Role::Source, "9: run"), Some((9, vec![])));
@@ -329,7 +331,7 @@ mod tests {
 
     #[test]
     fn sums_add_up_and_damaged_keys_are_rejected() {
-        let digest = |lines| parse_versions(lines).map(|it| it.unchanged);
+        let digest = |lines| parse_versions(lines).map(|versions| versions.unchanged);
         let sum = digest("2 1 -2 ").expect("valid");
         assert_eq!(
             digest("1 -4 -9 [\"a b\"]\n1 5 7 \n1 8 8 +[\"c\"]"),

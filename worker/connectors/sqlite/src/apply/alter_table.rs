@@ -98,7 +98,7 @@ async fn table_statements(
         pending
             .dropped
             .iter()
-            .map(|it| format!("DROP COLUMN {}", quote(it))),
+            .map(|column| format!("DROP COLUMN {}", quote(column))),
     );
     let renames = Vec::from_iter(
         pending

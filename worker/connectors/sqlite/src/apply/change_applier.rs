@@ -134,7 +134,12 @@ impl SqliteApplier {
             return Ok(());
         }
         self.schema_version = version;
-        let tables = Vec::from_iter(self.work.tables.iter().map(|it| it.target.name.as_str()));
+        let tables = Vec::from_iter(
+            self.work
+                .tables
+                .iter()
+                .map(|table| table.target.name.as_str()),
+        );
         trigger_suppression::suppress_triggers(&mut self.session, &tables).await
     }
 

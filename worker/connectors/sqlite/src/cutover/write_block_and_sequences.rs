@@ -327,7 +327,11 @@ async fn list_boundary_keys(path: &Path, work: &WriteBlockRequest) -> Result<Vec
                pragma_foreign_key_list(t.name) k WHERE t.type = 'table'";
     let rows = session.query(sql, args([])).await;
     session.close().await;
-    let own = BTreeSet::from_iter(work.tables.iter().map(|it| it.name.to_ascii_lowercase()));
+    let own = BTreeSet::from_iter(
+        work.tables
+            .iter()
+            .map(|table| table.name.to_ascii_lowercase()),
+    );
     let mut keys = Vec::new();
     for row in rows? {
         let (child, parent): (String, String) = (cell(&row, 0)?, cell(&row, 1)?);

@@ -31,7 +31,9 @@ fn conflict_clause(words: &[Token<'_>]) -> Option<String> {
     let [on, conflict, action, ..] = words else {
         return None;
     };
-    let action = CONFLICT_ACTIONS.iter().find(|it| action.is_keyword(it))?;
+    let action = CONFLICT_ACTIONS
+        .iter()
+        .find(|keyword| action.is_keyword(keyword))?;
     (on.is_keyword("ON") && conflict.is_keyword("CONFLICT"))
         .then(|| format!(" ON CONFLICT {action}"))
 }
@@ -46,7 +48,7 @@ fn collate_clause(words: &[Token<'_>]) -> String {
 fn target_column<'a>(plan: &'a TablePlan, name: &Token<'_>) -> Option<&'a Column> {
     let name = name.value();
     let mut columns = plan.source.columns.iter();
-    let source = columns.find(|it| it.name.eq_ignore_ascii_case(&name))?;
+    let source = columns.find(|column| column.name.eq_ignore_ascii_case(&name))?;
     plan.target_column(&source.name)
 }
 
@@ -59,7 +61,11 @@ impl SourceClauses {
         let (tokens, mut clauses) = (Vec::from_iter(tokens), SourceClauses::default());
         for item in tokens.split(|token| token.depth == 1 && token.is_symbol(',')) {
             match item.first() {
-                Some(first) if TABLE_CONSTRAINTS.iter().any(|it| first.is_keyword(it)) => {
+                Some(first)
+                    if TABLE_CONSTRAINTS
+                        .iter()
+                        .any(|keyword| first.is_keyword(keyword)) =>
+                {
                     clauses.read_key(plan, item)
                 }
                 _ => clauses.read_column(plan, item),
@@ -70,7 +76,7 @@ impl SourceClauses {
 
     fn read_column(&mut self, plan: &TablePlan, item: &[Token<'_>]) -> Option<()> {
         let column = target_column(plan, item.first()?)?;
-        let words = Vec::from_iter(item[1..].iter().filter(|it| it.depth == 1).cloned());
+        let words = Vec::from_iter(item[1..].iter().filter(|token| token.depth == 1).cloned());
         // A cast may state another collation.
         let is_cast = column.native_type.to_ascii_uppercase().contains("COLLATE");
         let mut suffix = match is_cast {
@@ -97,14 +103,14 @@ impl SourceClauses {
     }
 
     fn read_key(&mut self, plan: &TablePlan, item: &[Token<'_>]) -> Option<()> {
-        let open = item.iter().position(|it| it.is_symbol('('))?;
-        let kind = item[..open].iter().find_map(|it| match it {
-            _ if it.is_keyword("PRIMARY") => Some(KeyKind::Primary),
-            _ => it.is_keyword("UNIQUE").then_some(KeyKind::Unique),
+        let open = item.iter().position(|token| token.is_symbol('('))?;
+        let kind = item[..open].iter().find_map(|token| match token {
+            _ if token.is_keyword("PRIMARY") => Some(KeyKind::Primary),
+            _ => token.is_keyword("UNIQUE").then_some(KeyKind::Unique),
         })?;
-        let close = open + 1 + item[open + 1..].iter().position(|it| it.depth == 1)?;
+        let close = open + 1 + item[open + 1..].iter().position(|token| token.depth == 1)?;
         let (mut names, mut list) = (Vec::new(), Vec::new());
-        for part in item[open + 1..close].split(|it| it.is_symbol(',')) {
+        for part in item[open + 1..close].split(|token| token.is_symbol(',')) {
             let name = &target_column(plan, part.first()?)?.name;
             list.push(quote(name) + &collate_clause(part));
             names.push(name.clone());

@@ -15,7 +15,9 @@ pub(crate) fn ensure_replaceable(
     staging: &[TablePlan],
     live: &[TablePlan],
 ) -> Result<()> {
-    let mut tables = staging.iter().filter_map(|it| Replacement::find(live, it));
+    let mut tables = staging
+        .iter()
+        .filter_map(|table| Replacement::find(live, table));
     tables.try_for_each(|table| find_indexes(stored, table).map(drop))
 }
 
@@ -27,21 +29,21 @@ pub(crate) fn find_indexes(
     let planned = &table.live.target;
     let Some(live) = stored
         .iter()
-        .find(|it| it.name.eq_ignore_ascii_case(&planned.name))
+        .find(|table| table.name.eq_ignore_ascii_case(&planned.name))
     else {
         return Ok(Vec::new());
     };
     let declared = live.columns.iter().filter(|column| !column.is_implicit);
-    table.ensure_columns_planned(declared.map(|it| it.name.clone()).collect())?;
+    table.ensure_columns_planned(declared.map(|column| column.name.clone()).collect())?;
     if let Some(item) = unplanned_constraint(live, table) {
         return Err(table.refusal(&item, "drop the table"));
     }
     let indexes = live
         .indexes
         .iter()
-        .filter(|it| !table.plans_index(&it.name));
+        .filter(|index| !table.plans_index(&index.name));
     Ok(indexes
-        .filter_map(|it| Some((it.name.clone(), it.native.clone()?)))
+        .filter_map(|index| Some((index.name.clone(), index.native.clone()?)))
         .collect())
 }
 
@@ -49,7 +51,7 @@ pub(crate) fn find_indexes(
 fn unplanned_constraint(live: &TableSchema, table: Replacement<'_>) -> Option<String> {
     let describe_key = |key: &ForeignKey| format!("the foreign key on {}", key.columns.join(", "));
     let describe_index = |index: &Index| {
-        let columns = Vec::from_iter(index.columns.iter().map(|it| it.name.as_str()));
+        let columns = Vec::from_iter(index.columns.iter().map(|column| column.name.as_str()));
         format!("the UNIQUE constraint on {}", columns.join(", "))
     };
     let (mut planned, mut checks_max) = (Vec::new(), 0);
@@ -65,10 +67,13 @@ fn unplanned_constraint(live: &TableSchema, table: Replacement<'_>) -> Option<St
     let keys = live
         .foreign_keys
         .iter()
-        .filter(|it| !native.contains(it.references_table.as_str()));
-    let unique = live.indexes.iter().filter(|it| !is_explicit_index(it));
+        .filter(|key| !native.contains(key.references_table.as_str()));
+    let unique = live
+        .indexes
+        .iter()
+        .filter(|index| !is_explicit_index(index));
     keys.map(describe_key)
         .chain(unique.map(describe_index))
-        .find(|item| !planned.iter().any(|it| it.eq_ignore_ascii_case(item)))
+        .find(|item| !planned.iter().any(|other| other.eq_ignore_ascii_case(item)))
         .or_else(|| (live.checks.len() > checks_max).then(|| "a CHECK constraint".to_owned()))
 }

@@ -89,7 +89,7 @@ impl BatchInserter {
             table
                 .rows()
                 .copied_columns()
-                .position(|it| it.name == *name)
+                .position(|column| column.name == *name)
         };
         BatchInserter {
             key: table.change_key().iter().filter_map(index).collect(),

@@ -28,7 +28,7 @@ pub(crate) async fn sample(session: &mut SqliteSession, table: &mut TablePlan) -
         (is_time, key.is_empty() || key.contains(&row.name))
     }));
     let columns = table.target.columns.iter_mut();
-    let columns = Vec::from_iter(columns.filter(|it| it.generated.is_none()));
+    let columns = Vec::from_iter(columns.filter(|column| column.generated.is_none()));
     for (column, (is_time, identifies_rows)) in columns.into_iter().zip(rows) {
         let is_marked = column.stored_as == Some(StoredForm::Iso8601Local);
         if is_marked || (is_time && is_application_column(session, &name, &column.name).await?) {

@@ -16,7 +16,10 @@ const CDC_TRIGGER_PREFIX: &str = "sterna_";
 /// Makes the session fire the current CDC triggers of `tables`, but no application trigger. If
 /// triggers stay enabled, `begin_bypass` bypasses the write block.
 pub(crate) async fn suppress_triggers(session: &mut SqliteSession, tables: &[&str]) -> Result<()> {
-    let tables: BTreeSet<String> = tables.iter().map(|it| it.to_ascii_lowercase()).collect();
+    let tables: BTreeSet<String> = tables
+        .iter()
+        .map(|table| table.to_ascii_lowercase())
+        .collect();
     let (mut captures, mut is_guarded, mut has_others) = (Vec::new(), false, false);
     for (name, sql) in list_triggers(session, "sqlite_master", &tables).await? {
         // An ON UPDATE trigger may stay enabled: the applier reinserts the rows of its table.

@@ -342,7 +342,7 @@ pub(crate) fn unfiltered_changes(
     let Some(transform) = table
         .transform
         .as_ref()
-        .filter(|it| it.filters() && !columns.is_empty() && !table.is_pretransformed)
+        .filter(|transform| transform.filters() && !columns.is_empty() && !table.is_pretransformed)
     else {
         return Ok(Vec::new());
     };

@@ -119,7 +119,7 @@ impl KeylessSnapshots {
         let pinned = self
             .tables
             .iter()
-            .filter(|(_, it)| !it.snapshots.is_empty());
+            .filter(|(_, table)| !table.snapshots.is_empty());
         pinned.map(|(no, _)| *no).collect()
     }
 

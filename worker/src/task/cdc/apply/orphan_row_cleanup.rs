@@ -94,7 +94,11 @@ async fn clean_up_foreign_key(
             .iter()
             .map(|row| project_row(row, &key.columns))
             .collect();
-        if updates && values.iter().any(|it| !tracker.was_vacated(number, it)) {
+        if updates
+            && values
+                .iter()
+                .any(|value| !tracker.was_vacated(number, value))
+        {
             unexplained.insert(number);
         }
         let [parent, child] = [key.parent, key.child].map(|no| &*writer.session.tables[&no].plan);

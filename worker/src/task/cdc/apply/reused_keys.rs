@@ -106,7 +106,7 @@ impl ReusedKeys {
         for schema in [&mut request.table, &mut request.canonical] {
             schema.columns = columns_at(schema, &wanted).into_iter().cloned().collect();
         }
-        let own = table.scope.predicate().map(|it| it.sql(None));
+        let own = table.scope.predicate().map(|predicate| predicate.sql(None));
         let target = ctx.target()?;
         let mut reader = target.read(request.matching(own)).await?;
         let is_leftover = |row: OwnedRow| {
@@ -138,7 +138,7 @@ pub(crate) async fn stale_tables(
     };
     let mut stale = reused.overflowed.clone();
     for no in &reused.intermediate {
-        if sync.is_none_or(|it| it.cause(*no).is_some()) {
+        if sync.is_none_or(|sync| sync.cause(*no).is_some()) {
             stale.extend(cascades.to(*no).map(|(_, key)| key.child));
         }
     }
@@ -156,7 +156,7 @@ pub(crate) async fn stale_tables(
     }
     let suspend = |no: TableNo| {
         // If every replay meets a reused key, only a sync during the write stop can succeed.
-        let cause = match sync.and_then(|it| it.cause(no)) {
+        let cause = match sync.and_then(|sync| sync.cause(no)) {
             Some(StaleCause::MissedCascade) => StaleCause::UntracedCascade,
             _ => StaleCause::MissedCascade,
         };

@@ -63,7 +63,7 @@ pub(super) async fn check(
             let parents = find(writer, key.parent, &key.referenced, among, chunk.len()).await?;
             let missing = to_batch(
                 key.columns.len(),
-                chunk.iter().filter(|it| !parents.contains(*it)),
+                chunk.iter().filter(|key| !parents.contains(*key)),
             );
             if missing.rows() > 0
                 && has_child(writer, key, SearchCondition::Values(missing)).await?

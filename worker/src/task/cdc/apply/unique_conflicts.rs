@@ -64,14 +64,22 @@ impl UniqueColumns {
     /// Returns `None` if the table has no key, or if a rule or conversion could make distinct values
     /// equal.
     fn new(plan: &TablePlan) -> Option<UniqueColumns> {
-        let position = |name: &String| plan.source.copied_columns().position(|it| it.name == *name);
+        let position = |name: &String| {
+            plan.source
+                .copied_columns()
+                .position(|column| column.name == *name)
+        };
         let key: Vec<usize> = plan
             .change_key()
             .iter()
             .map(position)
             .collect::<Option<_>>()?;
-        let is_exact =
-            |index: &&Index| !index.columns.iter().any(|it| plan.rounds_column(&it.name));
+        let is_exact = |index: &&Index| {
+            !index
+                .columns
+                .iter()
+                .any(|column| plan.rounds_column(&column.name))
+        };
         let indexes = displacing_indexes(&plan.source)
             .filter(is_exact)
             .filter_map(|index| {
@@ -135,13 +143,13 @@ impl DisplacingApplier {
     /// Returns whether rows can be displaced from every unique index of a table besides its key.
     pub(crate) fn resolves_all_conflicts(table: &TablePlan) -> bool {
         let key = table.change_key();
-        let is_key = |index: &Index| index.columns.iter().map(|it| &it.name).eq(&key);
+        let is_key = |index: &Index| index.columns.iter().map(|column| &column.name).eq(&key);
         let unique = table
             .source
             .indexes
             .iter()
             .filter(|index| index.unique && !is_key(index));
-        unique.count() <= UniqueColumns::new(table).map_or(0, |it| it.indexes.len())
+        unique.count() <= UniqueColumns::new(table).map_or(0, |unique| unique.indexes.len())
     }
 
     /// Wraps the applier of a replay. Connects again if displaced rows may have to be saved.
@@ -161,12 +169,12 @@ impl DisplacingApplier {
             };
             let columns = stored
                 .find(table)
-                .map(|it| unwritten_columns(table, it))
+                .map(|stored| unwritten_columns(table, stored))
                 .unwrap_or_default();
             // A wrong row outside the requested ranges is not written again.
             if (!columns.is_empty() || cause == StaleCause::Requested)
                 && !ctx.job.spec.overrides.no_save_rows
-                && UniqueColumns::new(table).is_some_and(|it| !it.indexes.is_empty())
+                && UniqueColumns::new(table).is_some_and(|unique| !unique.indexes.is_empty())
             {
                 let saved = SavedTable {
                     wide_plan: saved_rows::with_columns(table, &columns),
@@ -178,7 +186,7 @@ impl DisplacingApplier {
         }
         if !saved_tables.is_empty() {
             let mut tables = ApplierTables::Shared(Arc::clone(plan)).into_vec();
-            tables.extend(saved_tables.values().map(|it| it.wide_plan.clone()));
+            tables.extend(saved_tables.values().map(|table| table.wide_plan.clone()));
             drop(inner);
             (inner, _) = target_session::connect(ctx, 0, ApplierTables::Owned(tables)).await?;
         }

@@ -35,13 +35,13 @@ impl CdcTask<'_> {
         objects: Vec<SchemaObject>,
         suspended: &UnreplicatedTables,
     ) -> Result<Progress> {
-        let is_new = |(no, it): (&TableNo, &Adoption)| {
-            it.alteration.is_some()
-                || it.is_unverified
+        let is_new = |(no, adoption): (&TableNo, &Adoption)| {
+            adoption.alteration.is_some()
+                || adoption.is_unverified
                 || buffer
                     .plan(*no)
-                    .is_some_and(|known| known.without_bounds() != it.plan)
-                || (it.stale.is_some() && !buffer.pending().apart.aside.contains_key(no))
+                    .is_some_and(|known| known.without_bounds() != adoption.plan)
+                || (adoption.stale.is_some() && !buffer.pending().apart.aside.contains_key(no))
         };
         if !intent.iter().any(is_new) && suspended.is_empty() {
             for (no, adoption) in intent {
@@ -73,7 +73,7 @@ impl CdcTask<'_> {
         intent.retain(|no, _| {
             suspended
                 .get(no)
-                .is_none_or(|it| it.stale_cause().is_some())
+                .is_none_or(|suspension| suspension.stale_cause().is_some())
         });
         Box::pin(saved_access::record_renames(ctx, renames(&intent))).await?;
         self.progress.record_schema_change();
@@ -99,7 +99,7 @@ impl CdcTask<'_> {
             let name = adoption.plan.source.full_name();
             let gone = buffer
                 .plan(no)
-                .is_some_and(|it| it.source.full_name() != name);
+                .is_some_and(|plan| plan.source.full_name() != name);
             let why = format!(
                 "{}; could not alter the table in place: {}",
                 adoption.statement, error.failure.what
@@ -163,17 +163,17 @@ impl CdcTask<'_> {
         request
             .objects
             .clone_from(&buffer.checkpoints.schema().objects);
-        let alterations = intent.values().flat_map(|it| &it.alteration);
+        let alterations = intent.values().flat_map(|adoption| &adoption.alteration);
         let redefined = Vec::from_iter(
             alterations
-                .filter(|it| may_drop_views(it))
-                .map(|it| &it.before),
+                .filter(|alteration| may_drop_views(alteration))
+                .map(|alteration| &alteration.before),
         );
         if !redefined.is_empty() {
             let plans = buffer.plans();
             Box::pin(port_objects::drop_dependents(ctx, plans, &redefined)).await?;
             let views = Box::pin(mirror_objects::mirrored_views(ctx)).await?;
-            request.recreated = views.map(|it| it.to_vec());
+            request.recreated = views.map(|views| views.to_vec());
         }
         let altered = Vec::from_iter(
             intent
@@ -182,7 +182,7 @@ impl CdcTask<'_> {
                 .filter(|no| intent[no].alteration.is_some()),
         );
         let mut batches = vec![altered];
-        while let Some(batch) = batches.pop().filter(|it| !it.is_empty()) {
+        while let Some(batch) = batches.pop().filter(|batch| !batch.is_empty()) {
             if std::mem::take(&mut is_repeated) {
                 for adoption in intent.values_mut() {
                     self.make_repeatable(adoption)?;
@@ -225,15 +225,15 @@ impl CdcTask<'_> {
             .ctx
             .plan()?
             .syncs_when_stale(&self.ctx.job.spec, &adoption.plan);
-        let Some(alteration) = adoption.alteration.as_mut().filter(|it| {
+        let Some(alteration) = adoption.alteration.as_mut().filter(|alteration| {
             can_sync
                 && !matches!(error.failure.code, Code::TargetDiffers | Code::Privileges)
-                && !it.is_synced
-                && it
+                && !alteration.is_synced
+                && alteration
                     .difference
                     .changes
                     .iter()
-                    .any(|it| matches!(it, TableChange::ChangeType(_)))
+                    .any(|change| matches!(change, TableChange::ChangeType(_)))
         }) else {
             return Ok(false);
         };
@@ -250,10 +250,10 @@ impl CdcTask<'_> {
         };
         let (before, after) = (&alteration.before.target, &alteration.after.target);
         let [old, new] = [before, after]
-            .map(|table| BTreeSet::from_iter(table.columns.iter().map(|it| &it.name)));
-        let frees_name = |it: &TableChange| {
+            .map(|table| BTreeSet::from_iter(table.columns.iter().map(|column| &column.name)));
+        let frees_name = |change: &TableChange| {
             matches!(
-                it,
+                change,
                 TableChange::DropColumn(_) | TableChange::RenameColumn { .. }
             )
         };
@@ -276,16 +276,16 @@ impl CdcTask<'_> {
     /// Lists an unverified table in the checkpoint under its current name, where the leader finds it.
     fn record_unverified(&self, buffer: &mut ApplyBuffer<'_>, no: TableNo, adoption: &Adoption) {
         let [old, table] =
-            [buffer.job_plan().table(no), &adoption.plan].map(|it| it.source.full_name());
+            [buffer.job_plan().table(no), &adoption.plan].map(|plan| plan.source.full_name());
         let pending = &mut buffer.checkpoints.pending;
-        let is_own = |it: &SchemaChange| it.tables.contains(&old);
+        let is_own = |change: &SchemaChange| change.tables.contains(&old);
         let is_renamed = old != table && pending.schema_changes.iter().any(is_own);
         if !(adoption.is_unverified || is_renamed) || self.ctx.job.spec.target.is_archive() {
             return;
         }
         tracing::warn!(lease = %self.ctx.lease, table, why = adoption.statement.as_str(), "the table cannot be synced, and is unverified until `sterna verify -j JOB` finds it equal");
         pending.touched.insert(no);
-        pending.schema_changes.retain(|it| !is_own(it));
+        pending.schema_changes.retain(|change| !is_own(change));
         pending.schema_changes.push(SchemaChange {
             tables: BTreeSet::from([table]),
             effect: SchemaChangeEffect::Outdated,
@@ -310,7 +310,7 @@ impl CdcTask<'_> {
             ..
         } = adoption;
         let state = buffer.checkpoints.schema_mut();
-        state.ahead.extend(ahead.map(|it| (no, it)));
+        state.ahead.extend(ahead.map(|ahead| (no, ahead)));
         let is_replanned = buffer
             .plan(no)
             .is_some_and(|known| known.without_bounds() != plan);
@@ -358,7 +358,7 @@ impl CdcTask<'_> {
             None if suspension.is_gone() => "dropped",
             None => "rebuilt",
         };
-        let table = buffer.plan(no).map(|it| it.source.full_name());
+        let table = buffer.plan(no).map(|plan| plan.source.full_name());
         tracing::info!(lease = %self.ctx.lease, table, action, why = %suspension.why, "schema change");
     }
 
@@ -368,18 +368,19 @@ impl CdcTask<'_> {
         let altered = &buffer.checkpoints.pending.altered;
         let plan = self.ctx.altered_plan(altered).await?;
         let now = unlogged_cascades(self.ctx, &plan.tables).await?;
-        let links =
-            |all: &Cascades| BTreeSet::from_iter(all.keys().iter().map(|it| (it.child, it.parent)));
+        let links = |all: &Cascades| {
+            BTreeSet::from_iter(all.keys().iter().map(|key| (key.child, key.parent)))
+        };
         let before = buffer.cascades.foreign_keys.clone();
         let (old_links, new_links) = (links(&before), links(&now));
-        let mut relinked = BTreeSet::from_iter(old_links.difference(&new_links).map(|it| it.0));
-        for no in BTreeSet::from_iter(new_links.iter().map(|it| it.0)) {
+        let mut relinked = BTreeSet::from_iter(old_links.difference(&new_links).map(|link| link.0));
+        for no in BTreeSet::from_iter(new_links.iter().map(|link| link.0)) {
             if keys_of(&now, no).count() > keys_of(&before, no).count()
                 && !buffer.pending().apart.aside.contains_key(&no)
             {
                 let has_new_key = buffer
                     .plan(no)
-                    .is_some_and(|it| is_fully_linked(&before, no, it));
+                    .is_some_and(|plan| is_fully_linked(&before, no, plan));
                 if !has_new_key || !create_indexes(self.ctx, &now, no, plan.table(no)).await? {
                     relinked.insert(no);
                 }
@@ -435,11 +436,15 @@ pub(crate) fn releasable_tables(buffer: &ApplyBuffer<'_>) -> Vec<TableNo> {
     let is_member = |no: &TableNo| {
         buffer
             .plan(*no)
-            .is_some_and(|it| it.target.member.is_some())
+            .is_some_and(|plan| plan.target.member.is_some())
     };
     let is_behind = |no: &TableNo| {
         state.is_ahead(*no, pending.position.order)
-            || pending.apart.aside.get(no).is_some_and(|it| !it.is_gone())
+            || pending
+                .apart
+                .aside
+                .get(no)
+                .is_some_and(|suspension| !suspension.is_gone())
     };
     let waiting = || {
         state
@@ -461,7 +466,7 @@ pub(crate) fn releasable_tables(buffer: &ApplyBuffer<'_>) -> Vec<TableNo> {
 fn renames(intent: &Intent) -> Vec<(TableNo, [String; 2])> {
     let renames = intent.iter().filter_map(|(no, adoption)| {
         let change = adoption.alteration.as_ref()?;
-        let names = [&change.before, &change.after].map(|it| it.target.full_name());
+        let names = [&change.before, &change.after].map(|plan| plan.target.full_name());
         (names[0] != names[1]).then_some((*no, names))
     });
     renames.collect()

@@ -60,10 +60,10 @@ impl CdcTask<'_> {
             drift.statement.clone(),
             has_position.then_some(drift.position.order),
         );
-        let repeated = self.repeated_event.take().filter(|it| {
-            it.key == key && (has_position || it.handled_at.elapsed() < REPEAT_WINDOW)
+        let repeated = self.repeated_event.take().filter(|event| {
+            event.key == key && (has_position || event.handled_at.elapsed() < REPEAT_WINDOW)
         });
-        let count = repeated.map_or(0, |it| it.count + 1);
+        let count = repeated.map_or(0, |event| event.count + 1);
         if count >= REPEATS_MAX {
             let why =
                 "the statement's effect cannot be determined from the table's current columns";
@@ -128,14 +128,14 @@ impl CdcTask<'_> {
             drift.tables.is_empty() || !drift.new.is_empty() || self.applies_drift();
         let Some(tables) = observed
             .catalog
-            .map(|it| it.tables)
+            .map(|catalog| catalog.tables)
             .filter(|_| concerns_others)
         else {
             return Ok(());
         };
         let own = tables
             .iter()
-            .filter(|it| it.member != Some(PartitionRole::Leaf));
+            .filter(|table| table.member != Some(PartitionRole::Leaf));
         let listed = BTreeSet::from_iter(own.map(TableSchema::full_name));
         let new = self.new_tables(buffer, tables, &observed.new_names)?;
         // The log qualifies names. It has the rows of a new table once a reload has begun to copy it.

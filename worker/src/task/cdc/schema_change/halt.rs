@@ -50,18 +50,19 @@ impl CdcTask<'_> {
                 Resolution::Stop(why, alteration) => {
                     alterations.extend(alteration.as_deref().cloned());
                     let event = trigger.event_of(*no);
-                    cause.get_or_insert((event.map_or(&traced.statement, |it| &it.statement), why));
-                    let now = traced.definition.as_ref().map(|it| it.full_name());
+                    let statement = event.map_or(&traced.statement, |event| &event.statement);
+                    cause.get_or_insert((statement, why));
+                    let now = traced.definition.as_ref().map(|table| table.full_name());
                     // Under its new name, a table would be copied without its rule.
                     let loses_rule = now.is_some() && buffer.job_plan().table(*no).hides_data();
-                    let is_moved =
-                        now.as_ref() != Some(&name) || event.is_some_and(|it| !it.new.is_empty());
+                    let is_moved = now.as_ref() != Some(&name)
+                        || event.is_some_and(|event| !event.new.is_empty());
                     if is_moved && !loses_rule {
                         // The table may have been renamed to one of the new tables.
                         let created =
                             created.get_or_insert(buffer.pending().apart.newcomers.clone());
-                        created.extend(now.filter(|it| self.ctx.job.spec.chooses(it)));
-                        created.extend(event.iter().flat_map(|it| it.new.clone()));
+                        created.extend(now.filter(|name| self.ctx.job.spec.chooses(name)));
+                        created.extend(event.iter().flat_map(|event| event.new.clone()));
                     }
                     if !buffer.job_plan().may_rebuild(&self.ctx.job.spec, *no) {
                         hint = KEPT_RELOAD_HINT;
@@ -109,13 +110,14 @@ impl CdcTask<'_> {
         refused: Option<&Error>,
     ) -> Result<()> {
         buffer.is_outdated = true;
-        let names = Vec::from_iter(tables.iter().map(|it| it.before.source.full_name())).join(", ");
+        let names =
+            Vec::from_iter(tables.iter().map(|table| table.before.source.full_name())).join(", ");
         let (from, to) = self.side_names();
         let mut what = format!("table {names} was altered on {from}");
         if let Some(error) = refused {
             what += &format!(", and the job cannot follow: {}", error.failure.what);
         }
-        if refused.is_some_and(|it| it.failure.code == Code::TargetDiffers) {
+        if refused.is_some_and(|error| error.failure.code == Code::TargetDiffers) {
             // The same object would block the user's statement.
             return self
                 .await_ddl(format!("{what}; drop or change that object on {to}"))

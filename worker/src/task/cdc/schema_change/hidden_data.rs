@@ -57,18 +57,18 @@ pub(crate) fn ensure_hidden_by_name(
     listed: &[TableSchema],
     read: &[&TableSchema],
 ) -> Result<()> {
-    for plan in plans.iter().filter(|it| it.hides_data()) {
+    for plan in plans.iter().filter(|plan| plan.hides_data()) {
         let old = &plan.source;
         let Some(now) = read
             .iter()
-            .find(|it| it.name == old.name && it.schema == old.schema)
+            .find(|table| table.name == old.name && table.schema == old.schema)
         else {
             continue;
         };
         if let Some(lost) = old
             .columns
             .iter()
-            .find(|it| is_hidden(plan, it) && now.column(&it.name).is_none())
+            .find(|column| is_hidden(plan, column) && now.column(&column.name).is_none())
         {
             let table = old.full_name();
             let what = format!(
@@ -84,10 +84,9 @@ pub(crate) fn ensure_hidden_by_name(
             match names.contains(&plans[no.0 as usize].source.full_name()) {
                 true => Presence::Listed,
                 false
-                    if unreplicated
-                        .aside
-                        .get(&no)
-                        .is_some_and(|it| it.kind == SuspensionKind::TracedDrop) =>
+                    if unreplicated.aside.get(&no).is_some_and(|suspension| {
+                        suspension.kind == SuspensionKind::TracedDrop
+                    }) =>
                 {
                     Presence::Doubtful
                 }
@@ -109,8 +108,8 @@ pub(crate) fn ensure_hidden(
         return Ok(());
     }
     let group = spec.shard_member().ok().flatten();
-    let known = BTreeMap::from_iter(plans.iter().map(|it| (it.source.full_name(), it)));
-    let read = BTreeMap::from_iter(read.iter().map(|it| (it.full_name(), *it)));
+    let known = BTreeMap::from_iter(plans.iter().map(|plan| (plan.source.full_name(), plan)));
+    let read = BTreeMap::from_iter(read.iter().map(|table| (table.full_name(), *table)));
     let mut unprotected =
         Vec::from_iter(read.iter().filter(|(name, now)| match known.get(*name) {
             Some(plan) => !plan.hides_data_from_group(group.as_ref()),
@@ -122,7 +121,7 @@ pub(crate) fn ensure_hidden(
     for (no, plan) in (0u32..)
         .map(TableNo)
         .zip(plans)
-        .filter(|(_, it)| it.hides_data_from_group(group.as_ref()))
+        .filter(|(_, plan)| plan.hides_data_from_group(group.as_ref()))
     {
         let (Some(mut presence), old) = (presence(no), plan.source.full_name()) else {
             continue;
@@ -147,7 +146,7 @@ pub(crate) fn ensure_hidden(
             // Two tables that change together may have exchanged their names.
             let is_new = known.get(name).is_none_or(|before| {
                 read.get(&old)
-                    .is_some_and(|it| is_alike(&before.source, it))
+                    .is_some_and(|table| is_alike(&before.source, table))
                     && !is_alike(&before.source, now)
             });
             // Nothing shows that two tables with the same columns have exchanged their names.
@@ -191,7 +190,7 @@ fn refusal(table: &str, what: String) -> Error {
 }
 
 fn is_hidden(plan: &TablePlan, column: &Column) -> bool {
-    let rule = plan.rule.as_ref().and_then(|it| it.of(&column.name));
+    let rule = plan.rule.as_ref().and_then(|rule| rule.of(&column.name));
     rule.is_some_and(ColumnRule::hides_values)
 }
 
@@ -201,9 +200,14 @@ fn is_alike(old: &TableSchema, now: &TableSchema) -> bool {
     let shared = old
         .columns
         .iter()
-        .filter(|it| now.column(&it.name).is_some());
-    let [before, after] =
-        [old, now].map(|it| it.columns.iter().take(count).map(|it| &it.native_type));
+        .filter(|column| now.column(&column.name).is_some());
+    let [before, after] = [old, now].map(|table| {
+        table
+            .columns
+            .iter()
+            .take(count)
+            .map(|column| &column.native_type)
+    });
     2 * shared.count() > count || before.eq(after)
 }
 
@@ -211,10 +215,11 @@ fn is_alike(old: &TableSchema, now: &TableSchema) -> bool {
 fn may_be_renamed(plan: &TablePlan, presence: Presence, now: &TableSchema, is_new: bool) -> bool {
     let old = &plan.source.columns;
     // A table partition inherits the filter of its parent.
-    if now.member == Some(PartitionRole::Leaf) && !old.iter().any(|it| is_hidden(plan, it)) {
+    if now.member == Some(PartitionRole::Leaf) && !old.iter().any(|column| is_hidden(plan, column))
+    {
         return false;
     }
-    let has_hidden_name = now.columns.iter().any(|it| is_hidden(plan, it));
+    let has_hidden_name = now.columns.iter().any(|column| is_hidden(plan, column));
     let is_alike = is_alike(&plan.source, now);
     match (presence, is_new) {
         (Presence::Gone, true) => true,

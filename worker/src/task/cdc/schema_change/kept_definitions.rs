@@ -60,7 +60,12 @@ pub(crate) async fn ensure_target_fits(
     if request.tables.is_empty() {
         return Ok(());
     }
-    let names = Vec::from_iter(request.tables.iter().map(|it| it.before.target.full_name()));
+    let names = Vec::from_iter(
+        request
+            .tables
+            .iter()
+            .map(|table| table.before.target.full_name()),
+    );
     let what = format!(
         "a reload keeps the target's own definition of {}, which lacks a change of the source",
         names.join(", ")
@@ -68,13 +73,13 @@ pub(crate) async fn ensure_target_fits(
     // By name, a renamed column looks like one that is dropped, together with the user's indexes.
     let may_rename = request.tables.iter().any(|table| {
         let found = stored.find(&table.before);
-        let is_stored = |column: &str| found.is_none_or(|it| it.column(column).is_some());
+        let is_stored = |column: &str| found.is_none_or(|stored| stored.column(column).is_some());
         table
             .difference
-            .has(|it| matches!(it, TableChange::DropColumn(column) if is_stored(column)))
+            .has(|change| matches!(change, TableChange::DropColumn(column) if is_stored(column)))
             && table
                 .difference
-                .has(|it| matches!(it, TableChange::AddColumn { .. }))
+                .has(|change| matches!(change, TableChange::AddColumn { .. }))
     });
     let mut session = spool_session(ctx).await?;
     let step = match session.ddl().alteration_sql(&request).await {

@@ -34,7 +34,7 @@ pub(crate) fn are_reproducible(
                 && key
                     .references_columns
                     .iter()
-                    .all(|it| parent.source.column(it).is_some())
+                    .all(|name| parent.source.column(name).is_some())
                 && parent.rule.is_none()
                 && !plan.is_deferred(no)
                 && unsupported_cascade_reason(spec, from_ref(&parent.source), child, key).is_none()
@@ -44,7 +44,7 @@ pub(crate) fn are_reproducible(
     let has_index = |key: &ForeignKey| {
         child.primary_key.starts_with(&key.columns)
             || child.indexes.iter().any(|index| {
-                let names = index.columns.iter().map(|it| &it.name);
+                let names = index.columns.iter().map(|column| &column.name);
                 !index.unique && names.take(key.columns.len()).eq(&key.columns)
             })
     };
@@ -53,8 +53,8 @@ pub(crate) fn are_reproducible(
         && table.change.after.rule.is_none()
         && plan.strategy.untraced_children.is_some()
         && plan.may_rebuild(spec, table.no)
-        && unreplicated.aside.values().all(|it| it.is_gone())
-        && changes.filter(|it| changes_cascade(it)).all(|change| {
+        && unreplicated.aside.values().all(|suspension| suspension.is_gone())
+        && changes.filter(|change| changes_cascade(change)).all(|change| {
             matches!(change, TableChange::AddForeignKey(key) if has_parent(key) && has_index(key))
         })
 }
@@ -66,7 +66,7 @@ pub(crate) fn is_fully_linked(cascades: &Cascades, no: TableNo, table: &TablePla
 }
 
 pub(crate) fn keys_of(cascades: &Cascades, child: TableNo) -> impl Iterator<Item = &Cascade> {
-    cascades.keys().iter().filter(move |it| it.child == child)
+    cascades.keys().iter().filter(move |key| key.child == child)
 }
 
 /// Builds the missing indexes on the cascading keys of a table. Returns false if the target refuses.
@@ -86,7 +86,7 @@ pub(crate) async fn create_indexes(
             && index
                 .columns
                 .first()
-                .is_some_and(|it| leading.contains(&&it.name))
+                .is_some_and(|column| leading.contains(&&column.name))
     });
     match Box::pin(create_keys(ctx, vec![table])).await {
         Err(error) if error.class == ErrorClass::Permanent => Ok(false),

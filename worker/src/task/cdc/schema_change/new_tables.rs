@@ -44,12 +44,12 @@ impl CdcTask<'_> {
             listed
                 .iter()
                 .flatten()
-                .filter(|it| new.contains(&it.full_name())),
+                .filter(|table| new.contains(&table.full_name())),
         );
         ensure_hidden(&self.ctx.job.spec, buffer.plans(), &read, |no| {
             suspended
                 .get(&no)
-                .is_some_and(|it| !it.is_gone())
+                .is_some_and(|suspension| !suspension.is_gone())
                 .then_some(Presence::Doubtful)
         })?;
         Ok(new)

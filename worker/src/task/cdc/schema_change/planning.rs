@@ -88,7 +88,7 @@ impl<'a> Planner<'a> {
             trace
                 .changed
                 .get(&no)
-                .map_or(Some(&table.source), |it| it.definition.as_ref())
+                .map_or(Some(&table.source), |traced| traced.definition.as_ref())
         }));
         let mut free_names = spec.choose(engine, current);
         for table in plans {
@@ -190,7 +190,7 @@ impl<'a> Planner<'a> {
         // Planning takes time in proportion to all tables, so only a failure separates them.
         let mut batches = vec![Vec::from_iter(self.definitions.keys().copied())];
         let mut planned = BTreeMap::new();
-        while let Some(batch) = batches.pop().filter(|it| !it.is_empty()) {
+        while let Some(batch) = batches.pop().filter(|batch| !batch.is_empty()) {
             let tables = Vec::from_iter(batch.iter().map(|no| &self.definitions[no]));
             match self.build(&tables, None, &self.others) {
                 Ok(plan) => {
@@ -269,7 +269,7 @@ impl<'a> Planner<'a> {
         // A changed default was mapped for the default type, which may need another conversion.
         for (column, new) in target.columns.iter_mut().zip(&mapped.target.columns) {
             let earlier = old_name(&origins, &new.name).and_then(|name| old.target.column(name));
-            if earlier.is_some_and(|it| it.default != new.default)
+            if earlier.is_some_and(|column| column.default != new.default)
                 && let Some(default) = planned.converted_default(plan.source.engine, &column.name)
             {
                 column.default = Some(default);
@@ -335,7 +335,9 @@ impl<'a> Planner<'a> {
 fn add_counter_changes(source: &TableDifference, after: &TablePlan, target: &mut TableDifference) {
     for change in &source.changes {
         if let TableChange::AutoIncrement(name) = change
-            && let Some(column) = after.target_column(name).filter(|it| it.auto_increment)
+            && let Some(column) = after
+                .target_column(name)
+                .filter(|column| column.auto_increment)
         {
             let change = TableChange::AutoIncrement(column.name.clone());
             if !target.changes.contains(&change) {
@@ -360,17 +362,17 @@ fn carried_rule(
             || declared.is_some_and(|rule| rule.of(&change.column).is_some())
     };
     let mut columns = Vec::new();
-    for name in now.columns.iter().map(|it| &it.name) {
+    for name in now.columns.iter().map(|column| &column.name) {
         let old = old_name(origins, name);
         let found = old
             .and_then(|old| rule.of(old))
             .filter(is_own)
             .or(rule.of(name))
             .or_else(|| declared?.of(name));
-        columns.extend(found.map(|it| ColumnRule {
+        columns.extend(found.map(|rule| ColumnRule {
             column: name.clone(),
-            rename: naming::carried_rename(spec, it.rename.as_deref(), &it.column, name),
-            ..it.clone()
+            rename: naming::carried_rename(spec, rule.rename.as_deref(), &rule.column, name),
+            ..rule.clone()
         }));
     }
     Some(TableRule {
@@ -412,7 +414,7 @@ fn target_origins(
     let transform = compile_transform(ctx, after)?;
     // Computed columns have no source column.
     let mut origins = origins_by_name(&before.target, &after.target);
-    for inspected in traced.definition.iter().flat_map(|it| &it.columns) {
+    for inspected in traced.definition.iter().flat_map(|table| &table.columns) {
         let Some(target) = after.target_column(&inspected.name) else {
             continue;
         };
@@ -446,7 +448,7 @@ fn convert_backfill(
     let row: OwnedRow = table
         .source
         .copied_columns()
-        .map(|it| (it.name == column).then(|| Box::from(cell.as_slice())))
+        .map(|copied| (copied.name == column).then(|| Box::from(cell.as_slice())))
         .collect();
     let output = transform.place_of(row.iter().position(Option::is_some)? as u32)? as usize;
     let converted = transform.key(&row, &[output]).ok()?;

@@ -54,8 +54,7 @@ impl CdcTask<'_> {
         trigger: Trigger<'_>,
     ) -> Result<(Progress, Observed)> {
         // All tables wait for both catalogs, and a blocking event nearly always needs the target's.
-        let is_blocked =
-            matches!(trigger, Trigger::Event(it) if it.tables.iter().any(|no| trigger.blocks(*no)));
+        let is_blocked = matches!(trigger, Trigger::Event(event) if event.tables.iter().any(|no| trigger.blocks(*no)));
         let reading = Box::pin(read_target_if(self.ctx, is_blocked));
         let (observed, stored) = try_join(Box::pin(self.observe(buffer, trigger)), reading).await?;
         Box::pin(self.reconcile_observed(buffer, trigger, observed, stored)).await
@@ -120,7 +119,7 @@ impl CdcTask<'_> {
                     .apart
                     .aside
                     .get(no)
-                    .is_some_and(|it| it.is_gone())
+                    .is_some_and(|suspension| suspension.is_gone())
             {
                 observed.new_names.remove(&now.full_name());
             }
@@ -149,7 +148,7 @@ impl CdcTask<'_> {
                 Some(_) => Some(Presence::Gone),
                 None => suspended
                     .get(&no)
-                    .filter(|it| it.kind != SuspensionKind::TracedDrop)?
+                    .filter(|suspension| suspension.kind != SuspensionKind::TracedDrop)?
                     .is_gone()
                     .then_some(Presence::Gone),
             },
@@ -174,7 +173,7 @@ impl CdcTask<'_> {
             unreplicated
                 .aside
                 .iter()
-                .filter_map(|(no, it)| it.is_gone().then_some(*no)),
+                .filter_map(|(no, suspension)| suspension.is_gone().then_some(*no)),
         );
         let mut planner = Planner::new(ctx, &plan.tables, &dropped, trace)?;
         let changes = planner.plan_changes(state)?;
@@ -182,7 +181,7 @@ impl CdcTask<'_> {
             let is_own = self.applies_drift() && plan.may_rebuild(&ctx.job.spec, *no);
             change
                 .as_ref()
-                .is_ok_and(|it| it.target.changes_layout() || !is_own)
+                .is_ok_and(|change| change.target.changes_layout() || !is_own)
         });
         let stored = match stored {
             Some(stored) => depends_on_target.then_some(stored),
@@ -209,7 +208,7 @@ impl CdcTask<'_> {
         let needed = planner
             .objects
             .iter()
-            .filter(|it| it.stage == ObjectStage::BeforeTables);
+            .filter(|object| object.stage == ObjectStage::BeforeTables);
         Ok((resolutions, needed.cloned().collect()))
     }
 }
@@ -261,15 +260,18 @@ async fn resolve_tables(
 
 /// Returns whether a filter would select other rows, because a value that it names was renamed.
 fn filters_by_renamed_label(table: &TablePlan, traced: &TableTrace) -> bool {
-    let filter = table.rule.as_ref().and_then(|it| it.filter.as_deref());
+    let filter = table.rule.as_ref().and_then(|rule| rule.filter.as_deref());
     let mut literals = filter.unwrap_or_default().split(['\'', '"']).skip(1);
     let has_label = |schema: &TableSchema, label: &str| {
         schema.columns.iter().any(|column| {
-matches!(&column.canonical, CanonicalType::Enum { values } if values.iter().any(|it| it == label))
+matches!(&column.canonical, CanonicalType::Enum { values } if values.iter().any(|value| value == label))
 })
     };
     literals.any(|literal| {
-        traced.renamed_labels.iter().any(|it| it.from == literal)
+        traced
+            .renamed_labels
+            .iter()
+            .any(|label| label.from == literal)
             || (has_label(&table.source, literal)
                 && traced.definition.iter().any(|now| !has_label(now, literal)))
     })
@@ -286,7 +288,7 @@ fn with_altered_relatives(
         return None;
     };
     let engine = plan.source.engine;
-    let hierarchy = TableHierarchy::new(engine, plan.tables.iter().map(|it| &it.source));
+    let hierarchy = TableHierarchy::new(engine, plan.tables.iter().map(|table| &table.source));
     let lineage = |no: TableNo| {
         hierarchy
             .line(no.0 as usize)
@@ -306,7 +308,7 @@ fn with_altered_relatives(
             TableDifference::by_name(engine, &plan.table(no).source, now).changes_layout()
         };
         if !trigger.blocks(no)
-            && lineage(no).any(|it| above.contains(&it))
+            && lineage(no).any(|ancestor| above.contains(&ancestor))
             && traced.definition.as_ref().is_some_and(is_altered)
         {
             event.tables.push(no);
@@ -328,8 +330,8 @@ fn keep_reported_tables(trace: &mut SchemaTrace, plan: &Plan, trigger: Trigger<'
 /// Returns the names of the table partitions and child tables whose parent is not in the job yet.
 fn children_of_new_tables(plan: &Plan, observed: &Observed) -> BTreeSet<String> {
     let mut known = observed.new_names.clone();
-    known.extend(plan.tables.iter().map(|it| it.source.full_name()));
-    let tables = observed.catalog.iter().flat_map(|it| &it.tables);
+    known.extend(plan.tables.iter().map(|table| table.source.full_name()));
+    let tables = observed.catalog.iter().flat_map(|catalog| &catalog.tables);
     let mut parents = table_hierarchy::direct_parent_names(plan.source.engine, tables);
     parents.retain(|_, parents| !parents.is_subset(&known));
     parents.into_keys().collect()
@@ -352,7 +354,7 @@ fn vanished_tables(
             let given = trigger
                 .event_of(*no)
                 .into_iter()
-                .flat_map(|it| it.new.clone());
+                .flat_map(|event| event.new.clone());
             names.extend(given.map(|name| TableRef { schema: None, name }));
         }
     }
@@ -360,7 +362,7 @@ fn vanished_tables(
         catalog
             .tables
             .iter()
-            .all(|it| it.full_name() != name.to_string())
+            .all(|table| table.full_name() != name.to_string())
     });
     names
 }

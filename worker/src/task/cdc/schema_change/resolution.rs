@@ -87,9 +87,10 @@ impl Resolver<'_> {
     /// A reload finds rules by name, so it could reveal what was renamed.
     fn hides_renamed_data(&self, no: TableNo, traced: &TableTrace) -> bool {
         let before = self.plan.table(no);
-        let mut rules = before.rule.iter().flat_map(|it| &it.columns);
-        let renames_column = rules
-            .any(|it| new_name(&traced.origins, &it.column).is_some_and(|new| new != it.column));
+        let mut rules = before.rule.iter().flat_map(|rule| &rule.columns);
+        let renames_column = rules.any(|rule| {
+            new_name(&traced.origins, &rule.column).is_some_and(|new| new != rule.column)
+        });
         before.hides_data()
             && traced.definition.iter().any(|now| {
                 self.ctx.job.spec.chooses(&now.full_name())
@@ -103,14 +104,14 @@ impl Resolver<'_> {
         let gone = traced
             .definition
             .as_ref()
-            .is_none_or(|it| it.place() != before.source.place());
+            .is_none_or(|table| table.place() != before.source.place());
         let is_allowed =
             self.plan.may_rebuild(spec, no) || (gone && !before.is_exempt_from_mirroring(spec));
         if self.applies_drift && is_allowed && !self.hides_renamed_data(no, traced) {
             let statement = abbreviate(&traced.statement);
             let is_traced = !traced.changed_at.is_empty()
-                || self.state.history.get(&no).is_some_and(|it| {
-                    it.table_id.is_some() && !matches!(self.trigger, Trigger::Unexplained(_))
+                || self.state.history.get(&no).is_some_and(|history| {
+                    history.table_id.is_some() && !matches!(self.trigger, Trigger::Unexplained(_))
                 });
             let (kind, why) = if is_traced && traced.definition.is_none() && before.hides_data() {
                 (SuspensionKind::TracedDrop, statement)
@@ -164,8 +165,10 @@ impl Resolver<'_> {
                     situation.target,
                     TargetState::Sufficient | TargetState::SufficientAsBefore
                 ) && self.may_adopt(&table, situation.can_sync);
-                let why =
-                    reason.map_or("the target's table lacks this change".to_owned(), |it| it.1);
+                let why = reason.map_or(
+                    "the target's table lacks this change".to_owned(),
+                    |reason| reason.1,
+                );
                 return Ok(Resolution::Stop(
                     why,
                     helps.then(|| Box::new(self.alteration(&table, false))),
@@ -206,9 +209,9 @@ impl Resolver<'_> {
 
     /// Returns whether altering the table could destroy or reject rows outside its filter.
     async fn affects_other_tenants(&self, table: &ChangedTable<'_>) -> Result<bool> {
-        let is_harmful = table.has(|it| {
-            it.may_reject_rows()
-                || (it.redefines_existing() && !matches!(it, TableChange::WidenType(_)))
+        let is_harmful = table.has(|change| {
+            change.may_reject_rows()
+                || (change.redefines_existing() && !matches!(change, TableChange::WidenType(_)))
         });
         if !is_harmful || !table.before.has_filter() {
             return Ok(false);
@@ -316,10 +319,10 @@ impl Resolver<'_> {
             _ => TargetState::Sufficient,
         };
         // Without the statement, unlogged rows may stem from a change that no definition shows.
-        let is_statement = self.trigger.event_of(no).is_some_and(|it| {
-            it.new.is_empty()
+        let is_statement = self.trigger.event_of(no).is_some_and(|event| {
+            event.new.is_empty()
                 && matches!(
-                    it.evidence,
+                    event.evidence,
                     DdlEvidence::Statement {
                         removes_tables: false,
                         ..
@@ -328,9 +331,9 @@ impl Resolver<'_> {
         });
         let is_obscure =
             table.traced.unlogged_rows.is_some() && !is_statement && before.is_replaceable(spec);
-        let restricts_rows = table.has(|it| {
+        let restricts_rows = table.has(|change| {
             matches!(
-                it,
+                change,
                 TableChange::SetNotNull(_)
                     | TableChange::DropNotNull(_)
                     | TableChange::Partitioning
@@ -356,10 +359,10 @@ impl Resolver<'_> {
     fn needs_rebuild(&self, table: &ChangedTable<'_>) -> bool {
         // Only a reload replaces a redefined type on the target.
         let after = &table.change.after.source;
-        let is_replaced = |it: &TableChange| {
+        let is_replaced = |change: &TableChange| {
             let mut renamed = table.traced.renamed_types.iter();
             !self.has_source_definition(table)
-                || !renamed.any(|name| it.column() == Some(name.as_str()))
+                || !renamed.any(|name| change.column() == Some(name.as_str()))
         };
         let types = || TableDifference::of_types(after, self.types, &self.planner.objects);
         table.loses_key()
@@ -386,7 +389,10 @@ impl Resolver<'_> {
     /// Takes over the types that the user has chosen.
     fn plan_onto_target(&self, table: &mut ChangedTable<'_>) -> Result<()> {
         let (spec, change) = (&self.ctx.job.spec, &mut table.change);
-        let actual = self.stored.as_ref().and_then(|it| it.find(&change.after));
+        let actual = self
+            .stored
+            .as_ref()
+            .and_then(|stored| stored.find(&change.after));
         let has_own_types = !is_same_dialect(self.plan)
             || (change.after.rule.is_some() && change.target.changes_layout());
         if let Some(actual) = actual.filter(|_| has_own_types) {
@@ -404,19 +410,21 @@ impl Resolver<'_> {
             let (target, changes) = (&mut change.after.target, &change.target.changes);
             target
                 .indexes
-                .retain(|it| !changes.contains(&TableChange::AddIndex(it.name.clone())));
+                .retain(|index| !changes.contains(&TableChange::AddIndex(index.name.clone())));
             target
                 .foreign_keys
-                .retain(|it| !changes.contains(&TableChange::AddForeignKey(it.clone())));
+                .retain(|key| !changes.contains(&TableChange::AddForeignKey(key.clone())));
         }
         Ok(())
     }
 
     async fn has_backfills(&self, table: &ChangedTable<'_>, decision: Decision) -> Result<bool> {
         let stored = self.stored.as_ref();
-        let Some(actual) =
-            stored.and_then(|it| it.find(table.before).or(it.find(&table.change.after)))
-        else {
+        let Some(actual) = stored.and_then(|stored| {
+            stored
+                .find(table.before)
+                .or(stored.find(&table.change.after))
+        }) else {
             return Ok(true);
         };
         match Box::pin(target_fit::has_backfills(
@@ -441,7 +449,7 @@ impl Resolver<'_> {
                 .state
                 .history
                 .get(&table.no)
-                .is_some_and(|it| it.table_id == history.table_id);
+                .is_some_and(|known| known.table_id == history.table_id);
         let is_candidate = is_same_table
             && table.change.source.changes_layout()
             && *history != TableHistory::default()
@@ -506,7 +514,7 @@ impl Resolver<'_> {
         } else if is_changed && decision == Decision::Adopt {
             ahead
                 .held_back
-                .retain(|it| table.change.target.changes.contains(it));
+                .retain(|change| table.change.target.changes.contains(change));
             set_constraints(&mut plan.target, &ahead.held_back, false);
         }
         let statement = abbreviate(&traced.statement);
@@ -545,9 +553,9 @@ fn hold_back_constraints(alteration: &mut TableAlteration) -> Vec<TableChange> {
     );
     let can_be_null = |name: &String| {
         !table.primary_key.contains(name)
-            && table
-                .column(name)
-                .is_some_and(|it| !it.nullable && !it.auto_increment && it.generated.is_none())
+            && table.column(name).is_some_and(|column| {
+                !column.nullable && !column.auto_increment && column.generated.is_none()
+            })
     };
     let held_back = Vec::from_iter(changes.iter().filter_map(|change| match change {
         TableChange::SetNotNull(name)

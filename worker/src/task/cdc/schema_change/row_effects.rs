@@ -49,9 +49,12 @@ impl ChangedTable<'_> {
     /// Returns whether columns are renamed although the table keeps the same set of names.
     pub(crate) fn exchanges_names(&self) -> bool {
         let (old, new) = (&self.before.source, &self.change.after.source);
-        self.has(|it| matches!(it, TableChange::RenameColumn { .. }))
+        self.has(|change| matches!(change, TableChange::RenameColumn { .. }))
             && old.columns.len() == new.columns.len()
-            && old.columns.iter().all(|it| new.column(&it.name).is_some())
+            && old
+                .columns
+                .iter()
+                .all(|column| new.column(&column.name).is_some())
     }
 
     /// Returns whether the old key may have stopped identifying rows, or the new key cannot identify
@@ -68,12 +71,12 @@ impl ChangedTable<'_> {
                 && index
                     .columns
                     .iter()
-                    .map(|it| it.name.as_str())
+                    .map(|column| column.name.as_str())
                     .eq(kept.iter().copied())
         });
         let is_required = kept
             .iter()
-            .all(|name| now.column(name).is_some_and(|it| !it.nullable));
+            .all(|name| now.column(name).is_some_and(|column| !column.nullable));
         let is_still_key = old.is_empty() || new == kept || (is_unique && is_required);
         !is_still_key || new.iter().any(|name| old_name(origins, name).is_none())
     }
@@ -110,19 +113,19 @@ impl ChangedTable<'_> {
     /// Returns whether a target column holds integers before and after, as when a new foreign key gives
     /// it the type of its parent. The target then keeps each value, or rejects the conversion.
     fn stays_integer(&self, name: &str) -> bool {
-        let is_integer = |it: &Column| {
+        let is_integer = |column: &Column| {
             matches!(
-                it.canonical,
+                column.canonical,
                 CanonicalType::Int { .. } | CanonicalType::Decimal { scale: 0, .. }
             )
         };
         let [old, new] = [self.before, &self.change.after]
-            .map(|it| it.target.column(name).is_some_and(is_integer));
+            .map(|plan| plan.target.column(name).is_some_and(is_integer));
         let has_lost_values = self
             .before
             .columns
             .iter()
-            .any(|it| it.column == name && it.loses_values());
+            .any(|verdict| verdict.column == name && verdict.loses_values());
         old && new && !has_lost_values && !self.change.source.changes_layout()
     }
 
@@ -133,7 +136,7 @@ impl ChangedTable<'_> {
             .after
             .rule
             .iter()
-            .any(|it| it.filter.is_some() || !it.computed.is_empty());
+            .any(|rule| rule.filter.is_some() || !rule.computed.is_empty());
         if self.traced.unlogged_rows.is_some() {
             self.traced.unlogged_rows.as_deref()
         } else if self.action() >= ChangeAction::AlterAndSync {
@@ -151,19 +154,22 @@ impl ChangedTable<'_> {
             let rule = table
                 .rule
                 .as_ref()
-                .and_then(|it| it.of(name))
+                .and_then(|rule| rule.of(name))
                 .cloned()
                 .unwrap_or_default();
-            let target = table.target_column(name).map(|it| &it.name);
-            let verdict = table.columns.iter().find(|it| Some(&it.column) == target);
+            let target = table.target_column(name).map(|column| &column.name);
+            let verdict = table
+                .columns
+                .iter()
+                .find(|verdict| Some(&verdict.column) == target);
             (
                 ColumnRule {
                     column: String::new(),
                     rename: None,
                     ..rule
                 },
-                verdict.and_then(|it| it.conversion.clone()),
-                verdict.and_then(|it| it.encoding.clone()),
+                verdict.and_then(|verdict| verdict.conversion.clone()),
+                verdict.and_then(|verdict| verdict.encoding.clone()),
             )
         };
         before.has_filter() != after.has_filter()
@@ -181,7 +187,7 @@ impl ChangedTable<'_> {
             .traced
             .definition
             .iter()
-            .flat_map(|it| &it.foreign_keys);
+            .flat_map(|table| &table.foreign_keys);
         if keys.any(is_external) && !plan.untraced_tables().contains(&self.no) {
             return Some(StaleCause::UntracedCascade);
         }

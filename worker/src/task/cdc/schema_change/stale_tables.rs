@@ -131,7 +131,7 @@ impl CdcTask<'_> {
         let position = buffer.checkpoint().position.clone();
         let is_conflict = ctx.target()?.queries().is_unique_conflict(&error);
         let sync = ctx.job.sync.as_ref();
-        let is_rewritten = !self.strict() && sync.is_none_or(|it| it.cause(no).is_some());
+        let is_rewritten = !self.strict() && sync.is_none_or(|sync| sync.cause(no).is_some());
         let is_untraced = ctx.plan()?.final_sync_tables().contains(&no);
         // The row may be older than the table's definition.
         let is_older = buffer.checkpoints.schema().is_ahead(no, position.order)
@@ -154,7 +154,7 @@ impl CdcTask<'_> {
             // The source may have replaced the placeholders of a new column during the sync.
             _ if is_rewritten
                 && failure.names_a_value()
-                && sync.is_some_and(|it| it.cause(no) == Some(StaleCause::SchemaChange)) =>
+                && sync.is_some_and(|sync| sync.cause(no) == Some(StaleCause::SchemaChange)) =>
             {
                 StaleCause::SchemaChange
             }
@@ -191,7 +191,8 @@ fn is_unfit_row(
 ) -> Result<bool> {
     let spec = &ctx.job.spec;
     // Unless merged values can explain it, a mismatch shows another writer.
-    let may_collide = table.may_merge_keys(spec) || table.target.indexes.iter().any(|it| it.unique);
+    let may_collide =
+        table.may_merge_keys(spec) || table.target.indexes.iter().any(|index| index.unique);
     let is_explained = failure.code != Code::ReplayMismatch
         || (is_conflict && may_collide)
         || table
@@ -245,7 +246,7 @@ fn may_have_former_label(plan: &Plan, table: &TablePlan, error: &Error) -> bool 
         && plan.source.engine.facts().objects.get_labels_unseen
         && table
             .written()
-            .any(|it| matches!(it.canonical, CanonicalType::Enum { .. }))
+            .any(|column| matches!(column.canonical, CanonicalType::Enum { .. }))
 }
 
 fn may_miss_cascades(plan: &Plan, buffer: &ApplyBuffer<'_>, no: TableNo) -> bool {

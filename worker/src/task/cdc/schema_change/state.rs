@@ -168,18 +168,20 @@ impl SchemaState {
 
     /// Returns whether the table's rows just after `position` may be older than its plan.
     pub(crate) fn is_ahead(&self, no: TableNo, position: LogOrder) -> bool {
-        self.ahead.get(&no).is_some_and(|it| it.until > position)
+        self.ahead
+            .get(&no)
+            .is_some_and(|ahead| ahead.until > position)
     }
 
     /// See [`Ahead::no_rows_until`].
     pub(crate) fn expects_no_rows(&self, no: TableNo, transaction: LogOrder) -> bool {
         self.ahead
             .get(&no)
-            .is_some_and(|it| it.no_rows_until >= Some(transaction))
+            .is_some_and(|ahead| ahead.no_rows_until >= Some(transaction))
     }
 
     pub(crate) fn held_back(&self, no: TableNo) -> &[TableChange] {
-        self.ahead.get(&no).map_or(&[], |it| &it.held_back)
+        self.ahead.get(&no).map_or(&[], |ahead| &ahead.held_back)
     }
 }
 
@@ -192,12 +194,16 @@ pub(crate) fn set_constraints(
     for constraint in constraints {
         match constraint {
             TableChange::SetNotNull(name) => {
-                for column in table.columns.iter_mut().filter(|it| it.name == *name) {
+                for column in table
+                    .columns
+                    .iter_mut()
+                    .filter(|column| column.name == *name)
+                {
                     column.nullable = !is_enforced;
                 }
             }
             TableChange::AddCheck(check) => {
-                table.checks.retain(|it| it != check);
+                table.checks.retain(|other| other != check);
                 table.checks.extend(is_enforced.then(|| check.clone()));
             }
             _ => {}

@@ -56,13 +56,13 @@ fn rejects_new_labels(engine: Engine, table: &ChangedTable<'_>, actual: &TableSc
     let after = &table.change.after;
     after.source.columns.iter().any(|column| {
         let old = old_name(&table.traced.origins, &column.name)
-            .and_then(|it| table.before.source.column(it));
+            .and_then(|name| table.before.source.column(name));
         let (
             Some(CanonicalType::Enum { values: old } | CanonicalType::Set { values: old }),
             CanonicalType::Enum { values: new } | CanonicalType::Set { values: new },
             Some(target),
         ) = (
-            old.map(|it| &it.canonical),
+            old.map(|column| &column.canonical),
             &column.canonical,
             after.target_column(&column.name),
         )
@@ -73,7 +73,9 @@ fn rejects_new_labels(engine: Engine, table: &ChangedTable<'_>, actual: &TableSc
             let is_listed = |label: &String| {
                 let mut strings = engine.syntax().strings(&check.expression);
                 // The constraint of a set encloses each member in commas.
-                strings.any(|it| it.value() == *label || it.value() == format!(",{label},"))
+                strings.any(|literal| {
+                    literal.value() == *label || literal.value() == format!(",{label},")
+                })
             };
             references_column(&check.expression, engine, &target.name)
                 && old.iter().all(is_listed)
@@ -106,10 +108,12 @@ impl Fit<'_> {
                     widens(engine, wanted, found) || (self.has_own_types && (is_retyped || is_same))
                 })
         };
-        let is_nullable = |name: &str| find_column(actual, name).is_some_and(|it| it.nullable);
+        let is_nullable =
+            |name: &str| find_column(actual, name).is_some_and(|column| column.nullable);
         let is_spare = |name: &str| {
             find_column(after, name).is_some()
-                || find_column(actual, name).is_none_or(|it| !self.is_exact && is_optional(it))
+                || find_column(actual, name)
+                    .is_none_or(|column| !self.is_exact && is_optional(column))
         };
         self.change
             .target
@@ -126,8 +130,8 @@ impl Fit<'_> {
                 TableChange::DropNotNull(name) => is_nullable(name),
                 TableChange::SetNotNull(name) => !self.is_exact || !is_nullable(name),
                 TableChange::Generation(name) => {
-                    let [found, wanted] =
-                        [actual, after].map(|it| find_column(it, name).map(|it| &it.generated));
+                    let [found, wanted] = [actual, after]
+                        .map(|table| find_column(table, name).map(|column| &column.generated));
                     found == wanted || self.has_own_types
                 }
                 TableChange::PrimaryKey => {
@@ -143,8 +147,8 @@ impl Fit<'_> {
                         table
                             .indexes
                             .iter()
-                            .find(|it| it.unique && it.name == *name)
-                            .map(|it| &it.columns)
+                            .find(|index| index.unique && index.name == *name)
+                            .map(|index| &index.columns)
                     });
                     found.is_none() || found == wanted
                 }
@@ -160,7 +164,7 @@ impl Fit<'_> {
     /// Returns whether the columns that the change redefines have their planned definitions.
     fn is_as_before(&self, actual: &TableSchema) -> bool {
         let own = TableDifference::by_name(self.engine, self.before, actual).changes;
-        let is_own = |name: &str| own.iter().any(|it| it.column() == Some(name));
+        let is_own = |name: &str| own.iter().any(|change| change.column() == Some(name));
         self.change
             .target
             .changes
@@ -192,7 +196,7 @@ fn find_column<'t>(table: &'t TableSchema, name: &str) -> Option<&'t Column> {
         table
             .columns
             .iter()
-            .find(|it| it.name.eq_ignore_ascii_case(name))
+            .find(|column| column.name.eq_ignore_ascii_case(name))
     })
 }
 
@@ -211,15 +215,15 @@ pub(crate) fn find_early_change(table: &TablePlan, stored: &TargetTables) -> Opt
     };
     if let Some(missing) = table
         .written()
-        .find(|it| find_column(actual, &it.name).is_none())
+        .find(|column| find_column(actual, &column.name).is_none())
     {
         return Some(format!("column {} was dropped or renamed", missing.name));
     }
     for planned in table.written() {
-        let found = find_column(actual, &planned.name).map(|it| &it.canonical);
+        let found = find_column(actual, &planned.name).map(|column| &column.canonical);
         if let (CanonicalType::Enum { values }, Some(CanonicalType::Enum { values: known })) =
             (&planned.canonical, found)
-            && let Some(label) = values.iter().find(|it| !known.contains(it))
+            && let Some(label) = values.iter().find(|label| !known.contains(label))
         {
             return Some(format!(
                 "value '{label}' of column {} was dropped or renamed",
@@ -229,7 +233,7 @@ pub(crate) fn find_early_change(table: &TablePlan, stored: &TargetTables) -> Opt
     }
     let required = unwritten_columns(table, actual)
         .into_iter()
-        .find(|it| !is_optional(it))?;
+        .find(|column| !is_optional(column))?;
     Some(format!(
         "column {} was added without a default",
         required.name
@@ -260,7 +264,8 @@ pub(crate) async fn has_backfills(
             }
             TableChange::AddColumn { name, backfill } if is_users(name) => {
                 let mut pairs = after.rows().copied_columns().zip(after.written());
-                let Some((row, column)) = pairs.find(|(_, it)| it.name.eq_ignore_ascii_case(name))
+                let Some((row, column)) =
+                    pairs.find(|(_, column)| column.name.eq_ignore_ascii_case(name))
                 else {
                     continue;
                 };

@@ -46,7 +46,7 @@ impl<'t> Trigger<'t> {
         matches!(self, Self::Rejection(rejected) if rejected == no)
             || self
                 .event_of(no)
-                .is_some_and(|it| it.effect != DdlEffect::Beside)
+                .is_some_and(|event| event.effect != DdlEffect::Beside)
     }
 }
 
@@ -142,7 +142,8 @@ impl CdcTask<'_> {
     /// Returns the stale tables that must have the source's definition before their sync.
     pub(super) fn alterable_stale_tables(&self, buffer: &ApplyBuffer<'_>) -> BTreeSet<TableNo> {
         let suspended = buffer.pending().apart.aside.iter();
-        let stale = suspended.filter(|(_, it)| self.applies_drift() && it.stale_cause().is_some());
+        let stale = suspended
+            .filter(|(_, suspension)| self.applies_drift() && suspension.stale_cause().is_some());
         stale.map(|(no, _)| *no).collect()
     }
 }
@@ -157,10 +158,11 @@ impl Observed {
         trigger: Trigger<'_>,
         stale: &BTreeSet<TableNo>,
     ) -> Result<()> {
-        let present = TableIndex::new(self.catalog.as_ref().map_or(&[][..], |it| &it.tables));
+        let catalog = self.catalog.as_ref();
+        let present = TableIndex::new(catalog.map_or(&[][..], |catalog| &catalog.tables));
         let parents = ctx
             .plan()?
-            .key_parents(buffer.existing_plans().iter().map(|it| &it.source));
+            .key_parents(buffer.existing_plans().iter().map(|plan| &plan.source));
         let mut changed = BTreeMap::new();
         for (no, table) in (0u32..).map(TableNo).zip(buffer.plans()) {
             if buffer.pending().apart.aside.contains_key(&no) && !stale.contains(&no) {
@@ -178,8 +180,8 @@ impl Observed {
                     None => vec![TableChange::RenameTable],
                 };
                 // Planning would omit a foreign key that leaves the job again.
-                changes.retain(|it| {
-                    !matches!(it, TableChange::AddForeignKey(key) if !parents.has_parent_of(key))
+                changes.retain(|change| {
+                    !matches!(change, TableChange::AddForeignKey(key) if !parents.has_parent_of(key))
                 });
                 let is_relevant =
                     if now.is_none() || changes.iter().any(TableChange::changes_layout) {
@@ -193,7 +195,9 @@ impl Observed {
                     || (is_repartitioned && spool::is_open(buffer.spool_head.as_ref())?))
                     && !trigger.blocks(no)
                     && !stale.contains(&no)
-                    && changes.iter().any(|it| it.action() != ChangeAction::Ignore);
+                    && changes
+                        .iter()
+                        .any(|change| change.action() != ChangeAction::Ignore);
                 if !is_relevant || is_postponed {
                     continue;
                 }
@@ -208,7 +212,7 @@ impl Observed {
                     .get_or_insert_with(|| event.why.clone());
             }
             if traced.statement.is_empty() {
-                let statement = event.map_or("its definition changed", |it| &it.statement);
+                let statement = event.map_or("its definition changed", |event| &event.statement);
                 statement.clone_into(&mut traced.statement);
             }
             changed.insert(no, traced);
@@ -227,13 +231,13 @@ fn may_reveal_data(
 ) -> bool {
     let present = TableIndex::new(&catalog.tables[..]);
     let plans = tables.iter().filter_map(|no| buffer.plan(*no));
-    plans.filter(|it| it.hides_data()).any(|plan| {
+    plans.filter(|plan| plan.hides_data()).any(|plan| {
         let old = &plan.source;
         present.get(&old.schema, &old.name).is_none_or(|now| {
-            let names = now.columns.iter().map(|it| &it.name);
+            let names = now.columns.iter().map(|column| &column.name);
             names
                 .take(old.columns.len())
-                .ne(old.columns.iter().map(|it| &it.name))
+                .ne(old.columns.iter().map(|column| &column.name))
         })
     })
 }

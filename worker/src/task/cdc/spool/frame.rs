@@ -63,7 +63,10 @@ pub(crate) fn layout_hash(table: &TablePlan) -> u64 {
         &[table.form == CellForm::Native, table.binary].map(u8::from),
     );
     let shaped = table.shaped.iter().filter(|_| table.hides_data());
-    for column in shaped.chain([&table.source]).flat_map(|it| &it.columns) {
+    for column in shaped
+        .chain([&table.source])
+        .flat_map(|schema| &schema.columns)
+    {
         hasher.cell(
             1 + u8::from(column.generated.is_some()),
             column.name.as_bytes(),

@@ -41,7 +41,7 @@ impl TableAhead {
             && self
                 .history
                 .as_ref()
-                .is_none_or(|it| it.traced_to > position)
+                .is_none_or(|history| history.traced_to > position)
     }
 }
 
@@ -63,7 +63,9 @@ pub(crate) fn is_superseded(
     traced_to: LogOrder,
 ) -> bool {
     is_change_skipped(since, no, traced_to)
-        || history.get(&no).is_some_and(|it| it.traced_to >= traced_to)
+        || history
+            .get(&no)
+            .is_some_and(|history| history.traced_to >= traced_to)
 }
 
 impl SpoolSchema {
@@ -82,7 +84,7 @@ impl SpoolSchema {
         for (no, table) in stored {
             let since = &self.request.since;
             let is_obsolete = match &table.history {
-                Some(it) => is_superseded(since, &self.history, no, it.traced_to),
+                Some(history) => is_superseded(since, &self.history, no, history.traced_to),
                 None => is_change_skipped(since, no, table.from),
             };
             if !is_obsolete && table.from >= self.request.after.order {
@@ -179,8 +181,8 @@ impl SpoolSchema {
                 continue;
             }
             let layout = layout_hash(before);
-            let is_same = |it: &TablePlan| {
-                layout_hash(it) == layout && it.source.place() == before.source.place()
+            let is_same = |plan: &TablePlan| {
+                layout_hash(plan) == layout && plan.source.place() == before.source.place()
             };
             let has_other_rows = table.unlogged_rows.is_some()
                 || !table.dropped_partitions.is_empty()
@@ -188,7 +190,7 @@ impl SpoolSchema {
                 || table
                     .origins
                     .values()
-                    .any(|it| matches!(it, ColumnOrigin::Added(_)));
+                    .any(|origin| matches!(origin, ColumnOrigin::Added(_)));
             if has_other_rows || !plan.as_ref().is_some_and(is_same) {
                 spooled.reshaped.insert(no);
             }

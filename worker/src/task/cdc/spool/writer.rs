@@ -266,7 +266,7 @@ impl SpoolWriter {
             {
                 return Ok(format!("a schema change of {}", change.name));
             }
-            let spooled = spooled.filter(|it| !it.trace.changed.is_empty());
+            let spooled = spooled.filter(|spooled| !spooled.trace.changed.is_empty());
             self.write_frame(&schema, spooled.as_ref()).await?;
             self.commit(Some(&schema.ahead)).await?;
             changes = self.open_source(ctx, &mut schema).await?;
@@ -306,7 +306,7 @@ impl SpoolWriter {
         let events = &mut self.frame.events;
         if let Some(begin) = events
             .iter()
-            .rposition(|it| matches!(it, SpooledEvent::Begin(..)))
+            .rposition(|event| matches!(event, SpooledEvent::Begin(..)))
         {
             events.truncate(begin);
             return Ok(());
@@ -386,7 +386,8 @@ impl SpoolWriter {
             SpooledEvent::Begin(..) | SpooledEvent::Rows(_) => None,
         };
         self.frame.events.push(event);
-        self.frame_bytes += EVENT_BYTES + position.as_ref().map_or(0, |it| it.text.len());
+        self.frame_bytes +=
+            EVENT_BYTES + position.as_ref().map_or(0, |position| position.text.len());
         position.map(|position| self.head.end = position).is_some()
     }
 

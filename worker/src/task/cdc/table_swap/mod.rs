@@ -168,7 +168,7 @@ async fn save_replaced_rows(
     let mut pairs = Vec::new();
     for staging in &reload_plan(&staged)?.tables {
         let name = staging.source.full_name();
-        let table = live.iter().find(|it| it.source.full_name() == name);
+        let table = live.iter().find(|table| table.source.full_name() == name);
         pairs.extend(table.map(|table| (table, staging)));
     }
     replaced_rows::before_swap(ctx, &pairs).await

@@ -92,7 +92,10 @@ impl Snapshot for SnapshotWithTables {
     async fn read(&self, request: ReadRequest) -> Result<Box<dyn SourceReader>> {
         let (name, mut partitions) = (request.table.place(), self.partitions.iter());
         // A table that snapshots do not cover is read twice in order to detect writes.
-        let is_stable = self.counts.get(&name).is_some_and(|(it, _)| it.in_snapshot);
+        let is_stable = self
+            .counts
+            .get(&name)
+            .is_some_and(|(count, _)| count.in_snapshot);
         match partitions.find(|(table, ranges, is_binary, _)| {
             *table == name && *ranges == request.ranges && *is_binary == request.binary
         }) {

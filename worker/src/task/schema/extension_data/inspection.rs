@@ -19,7 +19,7 @@ use super::{
 };
 
 fn has_tables(objects: &[SchemaObject]) -> bool {
-    objects.iter().any(|it| it.kind == OBJECT_KIND)
+    objects.iter().any(|object| object.kind == OBJECT_KIND)
 }
 
 /// A database and its inspected objects.
@@ -38,9 +38,15 @@ pub(crate) async fn run(
         spec.purpose.is_migration() && !spec.target.is_assumed_empty(),
     )
     .await?;
-    for table in source.1.iter_mut().filter(|it| it.kind == OBJECT_KIND) {
-        table.optional = items.iter().any(|it| {
-            it.disposition != Disposition::Migrated && it.kind == ITEM_KIND && it.name == table.name
+    for table in source
+        .1
+        .iter_mut()
+        .filter(|object| object.kind == OBJECT_KIND)
+    {
+        table.optional = items.iter().any(|item| {
+            item.disposition != Disposition::Migrated
+                && item.kind == ITEM_KIND
+                && item.name == table.name
         });
     }
     add_digests(source, target, spec).await?;
@@ -68,7 +74,7 @@ pub(crate) async fn list_tables(
     for table in reader.tables() {
         let exists = objects
             .iter()
-            .any(|it| it.kind == OBJECT_KIND && it.name == table.name);
+            .any(|object| object.kind == OBJECT_KIND && object.name == table.name);
         if !exists || table.has_rows == Some(false) {
             continue;
         }
@@ -94,24 +100,25 @@ pub(crate) async fn list_tables(
             let withheld = withhold_existing(&mut *reader, target, spec, &mut tried);
             items.extend(Box::pin(withheld).await?);
         }
-        items.extend(tried.iter().filter(|it| is_stable(it)).map(unmapped_names));
+        let stable = tried.iter().filter(|table| is_stable(table));
+        items.extend(stable.map(unmapped_names));
     }
     if tried.is_empty() || !tries_merges {
         return Ok(items);
     }
     if !spec.target.is_archive() {
-        items.extend(
-            tried
-                .iter()
-                .filter(|it| it.has_foreign_jobs)
-                .map(foreign_jobs),
-        );
+        let with_foreign_jobs = tried.iter().filter(|table| table.has_foreign_jobs);
+        items.extend(with_foreign_jobs.map(foreign_jobs));
         items.extend(tried.iter().filter_map(undated_rows));
         items.extend(tried.iter().filter_map(undated_jobs));
         items.extend(try_merges(&mut *reader, target, spec, objects, &tried).await?);
     }
     // An earlier omission of the same table takes precedence.
-    items.extend(tried.iter().map(|it| Item::migrated(ITEM_KIND, &it.name)));
+    items.extend(
+        tried
+            .iter()
+            .map(|table| Item::migrated(ITEM_KIND, &table.name)),
+    );
     Ok(items)
 }
 
@@ -131,7 +138,7 @@ async fn withhold_existing(
     }
     let mut reader = open_reader(target, Role::Target).await?;
     for existing in reader.tables() {
-        let Some(at) = tables.iter().position(|it| it.name == existing.name) else {
+        let Some(at) = tables.iter().position(|table| table.name == existing.name) else {
             continue;
         };
         let table = tables.remove(at);
@@ -211,8 +218,8 @@ pub(crate) async fn has_undated_jobs(archive: &dyn Connector, spec: &JobSpec) ->
     let tables = open_reader(archive, Role::Source).await?.tables();
     let mut carried = tables
         .iter()
-        .filter(|it| it.has_rows != Some(false) && !is_excluded(spec, it));
-    Ok(carried.any(|it| undated_jobs(it).is_some()))
+        .filter(|table| table.has_rows != Some(false) && !is_excluded(spec, table));
+    Ok(carried.any(|table| undated_jobs(table).is_some()))
 }
 
 /// A job for selected tables does not ask for the rows, although its tables may need them.
@@ -234,13 +241,13 @@ async fn try_merges(
     tables: &[ExtensionTable],
 ) -> Result<Vec<Item>> {
     let existing = open_reader(target, Role::Target).await?.tables();
-    let is_absent = |table: &ExtensionTable| existing.iter().all(|it| it.name != table.name);
+    let is_absent = |table: &ExtensionTable| existing.iter().all(|other| other.name != table.name);
     // An extension follows those that it requires.
     let last = objects.iter().rposition(|object| {
         object.kind == "extension"
             && tables
                 .iter()
-                .any(|it| it.extension == object.name && is_absent(it))
+                .any(|table| table.extension == object.name && is_absent(table))
     });
     let needed = &objects[..last.map_or(0, |at| at + 1)];
     let mut writer = target.extension_data()?.writer(Some(needed)).await?;

@@ -78,8 +78,8 @@ impl Ownership {
     async fn open(ctx: &TaskContext) -> Result<Ownership> {
         let mut session = lane_session(ctx, EXTENSION_DATA_LANE).await?;
         let text = session.begin().await?.lanes.remove(&EXTENSION_DATA_LANE);
-        let tags =
-            serde_json::from_str(text.as_deref().unwrap_or("{}")).map_err(|it| invalid(&it))?;
+        let tags = serde_json::from_str(text.as_deref().unwrap_or("{}"))
+            .map_err(|error| invalid(&error))?;
         Ok(Ownership {
             session: Some(session),
             tags,
@@ -87,7 +87,7 @@ impl Ownership {
     }
 
     async fn save(&mut self) -> Result<()> {
-        let text = serde_json::to_string(&self.tags).map_err(|it| invalid(&it))?;
+        let text = serde_json::to_string(&self.tags).map_err(|error| invalid(&error))?;
         if let Some(session) = &mut self.session {
             session.commit(&[(EXTENSION_DATA_LANE, text)]).await?;
         }
@@ -112,7 +112,9 @@ fn is_excluded(spec: &JobSpec, table: &ExtensionTable) -> bool {
         object(OBJECT_KIND, &table.name),
         object("extension", &table.extension),
     ];
-    objects.iter().any(|it| spec.excluding(it).is_some())
+    objects
+        .iter()
+        .any(|object| spec.excluding(object).is_some())
         || (table.is_database_wide && !spec.include.is_empty())
 }
 
@@ -129,8 +131,8 @@ fn is_stable(table: &ExtensionTable) -> bool {
 fn planned(plan: &Plan) -> BTreeSet<&str> {
     let objects = plan.objects.iter();
     objects
-        .filter(|it| it.kind == OBJECT_KIND)
-        .map(|it| it.name.as_str())
+        .filter(|object| object.kind == OBJECT_KIND)
+        .map(|object| object.name.as_str())
         .collect()
 }
 
@@ -159,21 +161,21 @@ async fn carried(
     let find = |table: &ExtensionTable| {
         original
             .iter()
-            .find(|it| it.kind == OBJECT_KIND && it.name == table.name)
+            .find(|object| object.kind == OBJECT_KIND && object.name == table.name)
     };
     tables.retain(|table| {
         !is_excluded(spec, table)
-            && find(table).is_none_or(|it| !it.optional)
+            && find(table).is_none_or(|object| !object.optional)
             && (pass != Pass::MissingSettings || table.contents == Contents::Settings)
     });
-    if !spec.target.is_archive() && tables.iter().any(|it| find(it).is_none()) {
+    if !spec.target.is_archive() && tables.iter().any(|table| find(table).is_none()) {
         // The comparison of the schemas reports a later extension that only one side has, and the
         // inventory one that is unreadable on the source.
         let existing = open_reader(into, Role::Target).await?.tables();
         tables.retain(|table| {
             let is_unlisted = table.has_rows.is_some() || to.is_source();
             find(table).is_some()
-                || (is_unlisted && existing.iter().any(|it| it.name == table.name))
+                || (is_unlisted && existing.iter().any(|other| other.name == table.name))
         });
     }
     Ok(tables)
@@ -187,7 +189,7 @@ pub(crate) async fn absent_tables(ctx: &TaskContext) -> Result<Vec<String>> {
         return Ok(Vec::new());
     }
     let existing = open_reader(&*ctx.target()?, Role::Target).await?.tables();
-    absent.retain(|name| existing.iter().all(|it| it.name != *name));
+    absent.retain(|name| existing.iter().all(|table| table.name != *name));
     Ok(absent.into_iter().map(str::to_owned).collect())
 }
 
@@ -230,7 +232,7 @@ pub(crate) async fn insert_missing_settings(ctx: &TaskContext) -> bool {
         return false;
     }
     let merged = Box::pin(merge(ctx, Side::Target, Pass::MissingSettings, &[])).await;
-    merged.is_ok_and(|it| it.is_changed)
+    merged.is_ok_and(|merged| merged.is_changed)
 }
 
 /// An extension that was created after the first cutover is not in the plan.
@@ -240,7 +242,7 @@ fn merges_at_cutover(ctx: &TaskContext, step: &CutoverTask) -> Result<bool> {
         .spec
         .group
         .iter()
-        .any(|it| it.leaves_to_primary(step.to))
+        .any(|group| group.leaves_to_primary(step.to))
     {
         return Ok(false);
     }

@@ -51,7 +51,7 @@ pub(crate) async fn run(ctx: &TaskContext) -> Result<TaskResult> {
     let mut existing = Box::pin(existing_tables(ctx)).await?;
     let mut evaluator = target.row_evaluator().await?;
     for (place, check) in evaluator.unvalidated_checks().await? {
-        if let Some(table) = existing.iter_mut().find(|it| it.place() == place) {
+        if let Some(table) = existing.iter_mut().find(|table| table.place() == place) {
             table.checks.push(check);
         }
     }
@@ -111,7 +111,7 @@ async fn merged_tables(
         .group
         .as_ref()
         .filter(|_| spec.is_merged())
-        .map(|it| it.index)
+        .map(|group| group.index)
     else {
         return Ok(Vec::new());
     };
@@ -132,13 +132,15 @@ async fn merged_tables(
             }
             covered.extend((index < own).then_some(*no));
             let mut probes = probes.clone();
-            probes.retain(|it| {
-                it.is_reference
-                    || (constraints[it.constraint].kind == ConstraintKind::Unique
+            probes.retain(|probe| {
+                probe.is_reference
+                    || (constraints[probe.constraint].kind == ConstraintKind::Unique
                         && !covered.contains(no))
             });
             // The planned filter selects the rows of this member.
-            let filter = spec.rule_of(&table.source).and_then(|it| it.filter.clone());
+            let filter = spec
+                .rule_of(&table.source)
+                .and_then(|rule| rule.filter.clone());
             if let Some(rule) = &mut table.rule {
                 (rule.filter, rule.derived_filter) = (filter, None);
             }
@@ -153,7 +155,7 @@ async fn merged_tables(
 fn open_source(ctx: &TaskContext, other: Option<&Endpoint>) -> Result<Box<dyn Connector>> {
     other.map_or_else(
         || ctx.source(),
-        |it| connector::open(it, &ctx.shared.secrets),
+        |endpoint| connector::open(endpoint, &ctx.shared.secrets),
     )
 }
 
@@ -201,9 +203,12 @@ async fn existing_tables(ctx: &TaskContext) -> Result<Vec<TableSchema>> {
     if spec.makes_tables() {
         return Ok(Vec::new());
     }
-    let names = Vec::from_iter(ctx.plan()?.tables.iter().map(|it| it.target.place()));
+    let names = Vec::from_iter(ctx.plan()?.tables.iter().map(|table| table.target.place()));
     let states = target.writable()?.occupied(&names).await?;
-    if states.iter().all(|it| *it == TargetTableState::Absent) {
+    if states
+        .iter()
+        .all(|state| *state == TargetTableState::Absent)
+    {
         return Ok(Vec::new());
     }
     Ok(inspect_target_fully(&*target, spec).await?.tables)
@@ -224,7 +229,7 @@ impl Rows<'_> {
         if let (Rows::Copied(_, other), Some(group)) = (self, &spec.group) {
             let source = other.unwrap_or(&ctx.job.spec.source);
             let mut sources = spec.merged_sources.iter().zip(&group.members);
-            if let Some((_, name)) = sources.find(|(it, _)| it.url == source.url) {
+            if let Some((_, name)) = sources.find(|(endpoint, _)| endpoint.url == source.url) {
                 rows.iter_mut().for_each(|row| row.name_source(name));
             }
         }
@@ -384,7 +389,8 @@ impl ConstraintScan<'_> {
         mut request: ReadRequest,
         probes: &[Probe],
     ) -> Result<()> {
-        let mut positions = BTreeSet::from_iter(probes.iter().flat_map(|it| it.cells.clone()));
+        let mut positions =
+            BTreeSet::from_iter(probes.iter().flat_map(|probe| probe.cells.clone()));
         let (database, side, converter) = match rows {
             Rows::Copied(table, other) => {
                 let (spec, plan) = (&ctx.job.spec, ctx.plan()?);
@@ -451,8 +457,8 @@ impl ConstraintScan<'_> {
         } else {
             Fit::Written
         };
-        let rows = Vec::from_iter(rows.iter().filter(|it| it.fit(&probe.cells) <= worst));
-        let values = Vec::from_iter(rows.iter().map(|it| it.values(&probe.cells)));
+        let rows = Vec::from_iter(rows.iter().filter(|row| row.fit(&probe.cells) <= worst));
+        let values = Vec::from_iter(rows.iter().map(|row| row.values(&probe.cells)));
         if probe.is_local {
             return rows
                 .iter()
@@ -468,7 +474,7 @@ impl ConstraintScan<'_> {
                 .iter()
                 .flatten()
                 .flatten()
-                .map(|it| it.len())
+                .map(|value| value.len())
                 .sum();
             let halves = [(start.midpoint(end), end), (start, start.midpoint(end))];
             if bytes > QUERY_BYTES_MAX && end - start > 1 {
@@ -479,9 +485,13 @@ impl ConstraintScan<'_> {
             match ctx.meter.timed(WaitOn::Target, selecting).await {
                 Ok(selected) => {
                     for cells in &selected {
-                        let at = cells[0].as_deref().and_then(|it| it.parse::<usize>().ok());
+                        let at = cells[0]
+                            .as_deref()
+                            .and_then(|text| text.parse::<usize>().ok());
                         let key = Vec::from_iter(
-                            cells[1..].iter().map(|it| it.as_deref().map(str::as_bytes)),
+                            cells[1..]
+                                .iter()
+                                .map(|cell| cell.as_deref().map(str::as_bytes)),
                         );
                         self.log_key(probe, rows[start + at.unwrap_or_default()], &key)?;
                     }

@@ -159,7 +159,7 @@ fn count_violations(
 ) {
     let has_reference = group
         .values()
-        .any(|it| it[Entry::Reference as usize].rows > 0);
+        .any(|tallies| tallies[Entry::Reference as usize].rows > 0);
     for (no, [written, conditional, _, rejected]) in group {
         let mut count = |violation: Violation, tally: &Tally| {
             if tally.rows > 0 {

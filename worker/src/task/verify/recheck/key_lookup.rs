@@ -31,7 +31,7 @@ impl KeySpool {
     pub(crate) fn new(range: &RangeReader<'_>) -> KeySpool {
         let (spec, table, hasher) = (&range.ctx.job.spec, &range.table, range.hasher());
         let is_integer = |column: Option<&Column>| {
-            column.is_some_and(|it| matches!(it.canonical, CanonicalType::Int { .. }))
+            column.is_some_and(|column| matches!(column.canonical, CanonicalType::Int { .. }))
         };
         let mut columns = hasher.key_places().to_vec();
         let is_usable = columns.len() <= KEY_COLUMNS_MAX
@@ -95,7 +95,7 @@ impl DifferingKeys {
     ) -> Result<Option<DifferingKeys>> {
         if sides
             .iter()
-            .any(|it| it.columns.is_empty() || it.spool.len() < RANGE_ROWS_MIN)
+            .any(|side| side.columns.is_empty() || side.spool.len() < RANGE_ROWS_MIN)
         {
             return Ok(None);
         }

@@ -188,7 +188,7 @@ async fn read_by_key(
     let keep = |row: RowHashes| {
         unseen
             .entry(row.key)
-            .and_modify(|it| *it = it.saturating_sub(1));
+            .and_modify(|count| *count = count.saturating_sub(1));
         rows.push([row.key, row.row, row.row]);
     };
     sample

@@ -31,7 +31,11 @@ pub(super) async fn widen(
             while index.next_with_key(group[0].key).await?.is_some() {
                 copies += 1;
             }
-            if copies > 1 && group.iter().any(|it| it.class == DifferenceKind::Extra) {
+            if copies > 1
+                && group
+                    .iter()
+                    .any(|mismatch| mismatch.class == DifferenceKind::Extra)
+            {
                 has_duplicates = true;
                 widened.extend([RowMismatch {
                     class: DifferenceKind::Different,

@@ -19,12 +19,12 @@ pub(crate) async fn create(ctx: &TaskContext) -> Result<TaskResult> {
     // A repair's plan has the target's definitions instead of those that a migration creates.
     let mut header = ctx.plan()?.clone();
     let existing = std::mem::take(&mut header.tables);
-    let existing = BTreeSet::from_iter(existing.into_iter().map(|it| it.source.full_name()));
+    let existing = BTreeSet::from_iter(existing.into_iter().map(|table| table.source.full_name()));
     let seen = ctx.source()?.inspect(Role::Source, &ctx.job.spec).await?;
     let (mut plan, _) = schema_check::replan(&with_plan(ctx, header), seen)?;
     plan.objects.clear();
     plan.tables
-        .retain(|it| existing.contains(&it.source.full_name()));
+        .retain(|table| existing.contains(&table.source.full_name()));
     let tables = BTreeSet::from_iter((0..plan.tables.len() as u32).map(TableNo));
     let ctx = &with_plan(ctx, plan);
     Box::pin(sync_definitions::finish(ctx, &tables)).await?;

@@ -86,13 +86,13 @@ fn swap_readers<'a>(
     let mut formats = live.rows().clone();
     (formats.columns, old.table.target.columns) =
         { live.rows().copied_columns().zip(live.written()) }
-            .filter(|(_, column)| stored.columns.iter().any(|it| is_same(it, column)))
+            .filter(|(_, column)| stored.columns.iter().any(|other| is_same(other, column)))
             .map(|(format, column)| (format.clone(), column.clone()))
             .unzip();
     old.table.shaped = Some(formats);
     old.target_only_columns = unwritten_columns(live, stored);
     let columns: Vec<Option<usize>> = { old.table.written().chain(&old.target_only_columns) }
-        .map(|column| staging.written().position(|it| is_same(it, column)))
+        .map(|column| staging.written().position(|other| is_same(other, column)))
         .collect();
     let old_key = old.hasher().key_places().to_vec();
     let key: Option<Vec<usize>> = old_key.iter().map(|at| columns[*at]).collect();

@@ -82,7 +82,7 @@ fn planned_ranges(ctx: &TaskContext, table: &str) -> Result<(RangeKey, Vec<KeyRa
         return Ok(Default::default());
     };
     let (mut key, mut ranges) = (None, Vec::new());
-    for listed in options.ranges.iter().filter(|it| it.table == table) {
+    for listed in options.ranges.iter().filter(|listed| listed.table == table) {
         if listed.key.columns.is_empty() || listed.ranges.is_empty() {
             return Ok(Default::default());
         }
@@ -137,13 +137,16 @@ fn selection<'a>(range: &RangeReader<'a>, part: &ResyncPart) -> Selection<'a> {
         _ => return Selection::default(),
     };
     let name = range.table.source.full_name();
-    let mut listed = Vec::from_iter(ranges.iter().filter(|it| it.table == name));
+    let mut listed = Vec::from_iter(ranges.iter().filter(|listed| listed.table == name));
     if let Some((_, bounds)) = &part.range
-        && let Some(own) = listed.iter().copied().find(|it| it.ranges.contains(bounds))
+        && let Some(own) = listed
+            .iter()
+            .copied()
+            .find(|listed| listed.ranges.contains(bounds))
     {
         listed = vec![own];
     }
-    let keys = listed.into_iter().flat_map(|it| &it.keys);
+    let keys = listed.into_iter().flat_map(|listed| &listed.keys);
     Selection::new(range, only, keys.map(String::as_str).collect())
 }
 

@@ -246,7 +246,11 @@ impl RowLocations {
                 let neighbors = &chunk[at.saturating_sub(1)..chunk.len().min(at + 2)];
                 let is_unique = has_key
                     && mismatch.copies == 1
-                    && neighbors.iter().filter(|it| it.key == key).count() == 1;
+                    && neighbors
+                        .iter()
+                        .filter(|neighbor| neighbor.key == key)
+                        .count()
+                        == 1;
                 for _ in 0..mismatch.copies {
                     let (mut old, mut new) = (None, None);
                     if class != DifferenceKind::Missing {

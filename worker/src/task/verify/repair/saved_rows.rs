@@ -100,8 +100,12 @@ pub(super) async fn save_at_failback(
     deleted: &HashSpool,
 ) {
     let job = &range.ctx.job;
-    let is_failback = job.spec.reverse.iter().any(|it| it.feeds.is_source())
-        && job.sync.iter().any(|it| it.mode == SyncMode::NoReplay);
+    let is_failback = job
+        .spec
+        .reverse
+        .iter()
+        .any(|reverse| reverse.feeds.is_source())
+        && job.sync.iter().any(|sync| sync.mode == SyncMode::NoReplay);
     if !is_failback {
         return;
     }

@@ -59,12 +59,12 @@ async fn rewrite_ranges(
         .contexts
         .fetch_current(ctx.lease.job, &ctx.job)
         .await?;
-    let is_own = |it: &&PartitionSpec| {
-        it.table == no && it.ranges.iter().all(|one| spec.ranges.contains(one))
+    let is_own = |partition: &&PartitionSpec| {
+        partition.table == no && partition.ranges.iter().all(|one| spec.ranges.contains(one))
     };
     let stored = current.protected_partitions.iter().filter(is_own);
     range.snapshot_parts = stored
-        .map(|it| (it.key.clone(), it.ranges.clone()))
+        .map(|partition| (partition.key.clone(), partition.ranges.clone()))
         .collect();
     if range.table.has_incomparable_column() {
         range.target_hashing = TargetHashing::Distrusted;

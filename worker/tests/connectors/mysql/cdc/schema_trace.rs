@@ -133,7 +133,7 @@ async fn migrate(port: u16, database: &str, migrations: &[&str]) -> (BinlogFixtu
         statements.extend(
             migration
                 .split("; ")
-                .map(|it| format!("ALTER TABLE t{no} {it}")),
+                .map(|clause| format!("ALTER TABLE t{no} {clause}")),
         );
         fixture
             .run(&Vec::from_iter(statements.iter().map(String::as_str)))
@@ -279,7 +279,7 @@ const LOGGED_DDL: &str = "CREATE TABLE b SELECT * FROM a | Table(b) Created
 async fn the_ddl_log_lists_the_changed_parts() {
     let tables = [("a", "CREATE TABLE a (id INT PRIMARY KEY)")];
     let (fixture, start) = BinlogFixture::begin(shared_port(), "ddl_log", &tables).await;
-    let cases = LOGGED_DDL.lines().filter_map(|it| it.split_once(" | "));
+    let cases = LOGGED_DDL.lines().filter_map(|line| line.split_once(" | "));
     let (statements, expected): (Vec<&str>, Vec<&str>) = cases.unzip();
     fixture.run(&statements).await;
     let end = fixture.source.log_end().await.expect("known");
@@ -291,7 +291,7 @@ async fn the_ddl_log_lists_the_changed_parts() {
         .expect("read");
     assert!(log.commits[1].parts.contains(&KeyColumn("v".to_owned())));
     for commit in &mut log.commits {
-        commit.parts.retain(|it| !matches!(it, KeyColumn(_)));
+        commit.parts.retain(|part| !matches!(part, KeyColumn(_)));
     }
     let statements = log
         .commits
@@ -299,7 +299,7 @@ async fn the_ddl_log_lists_the_changed_parts() {
     let found = statements.map(|commits| {
         let texts = commits
             .iter()
-            .map(|it| format!("{:?} {:?}", it.subject, it.parts));
+            .map(|commit| format!("{:?} {:?}", commit.subject, commit.parts));
         Vec::from_iter(texts)
             .join("; ")
             .replace(['"', '{', '}'], "")

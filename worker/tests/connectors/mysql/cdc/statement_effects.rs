@@ -139,7 +139,10 @@ fn outcome(plan: &TablePlan, trace: Option<&TableTrace>, effect: &str) -> &'stat
         return ": dropped";
     };
     let difference = TableDifference::between(Engine::Mysql, &plan.source, current, &trace.origins);
-    let actions = difference.changes.iter().map(|it| trace.action_for(it));
+    let actions = difference
+        .changes
+        .iter()
+        .map(|change| trace.action_for(change));
     match actions.max().unwrap_or(ChangeAction::Ignore) {
         ChangeAction::Rebuild => ": rebuild",
         ChangeAction::Ignore | ChangeAction::Alter if trace.unlogged_rows.is_none() => ": in place",

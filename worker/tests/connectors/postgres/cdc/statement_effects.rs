@@ -124,7 +124,10 @@ async fn observed_effect(job: &mut TracedJob) -> &'static str {
             TableDifference::between(Engine::Postgres, &before, after, &traced.origins);
         let affects_rows = difference.changes_layout() || traced.unlogged_rows.is_some();
         assert!(is_reported || !affects_rows, "{traced:?}");
-        let actions = difference.changes.iter().map(|it| traced.action_for(it));
+        let actions = difference
+            .changes
+            .iter()
+            .map(|change| traced.action_for(change));
         match actions.max().unwrap_or(ChangeAction::Ignore) {
             ChangeAction::Rebuild => return REBUILD,
             ChangeAction::AlterAndSync => return SYNC,

@@ -213,7 +213,10 @@ async fn inspection_returns_what_planning_needs() {
         "publication pub",
     ] {
         assert!(
-            job.inspection.objects.iter().any(|it| it.title() == title),
+            job.inspection
+                .objects
+                .iter()
+                .any(|object| object.title() == title),
             "{title}"
         );
     }

@@ -91,7 +91,7 @@ pub(super) fn within(
             .collect(),
         copied: tables_with(&changes, SchemaChangeEffect::Copied),
         commits,
-        reached: last.map(|it| it.position.order).unwrap_or_default(),
+        reached: last.map(|change| change.position.order).unwrap_or_default(),
         later_layouts,
         is_dated,
     };
@@ -137,10 +137,9 @@ impl RecoveryPoint<'_> {
         for name in outdated_after(outdated, self.passed) {
             let times = self.restorable_times(&BTreeSet::from([name.clone()]));
             let copy = self.manifest.table_changes.copy.as_ref();
-            let removal = self
-                .pending
-                .iter()
-                .find(|it| it.effect == SchemaChangeEffect::Dropped && it.tables.contains(&name));
+            let removal = self.pending.iter().find(|change| {
+                change.effect == SchemaChangeEffect::Dropped && change.tables.contains(&name)
+            });
             let times = match copy.filter(|_| self.copied.contains(&name) && times.after.is_some())
             {
                 Some(copy) => RestorableTimes {
@@ -148,7 +147,7 @@ impl RecoveryPoint<'_> {
                     after: Some(copy.until),
                 },
                 None if removal.is_some() => RestorableTimes {
-                    after: removal.map(|it| it.at),
+                    after: removal.map(|change| change.at),
                     ..times
                 },
                 None if self.manifest.table_changes.outdated.contains(&name) => times,
@@ -230,11 +229,12 @@ impl RecoveryPoint<'_> {
             .flat_map(|name| self.commits_of(DdlSubject::Table(name.clone())));
         let commits = Vec::from_iter(commits.copied());
         let mut parts = self.parts_of(&commits);
-        let logged = BTreeSet::from_iter(commits.iter().map(|it| it.position.order));
+        let logged = BTreeSet::from_iter(commits.iter().map(|commit| commit.position.order));
         for (is_passed, changes) in [true, false].into_iter().zip(self.changes_of(names)) {
             // The backup does not have the later definition of a table that it could not continue.
-            if changes.iter().any(|it| {
-                it.effect != SchemaChangeEffect::None || !logged.contains(&it.position.order)
+            if changes.iter().any(|change| {
+                change.effect != SchemaChangeEffect::None
+                    || !logged.contains(&change.position.order)
             }) {
                 parts.add(is_passed, Part::Unknown);
             }
@@ -253,10 +253,13 @@ impl RecoveryPoint<'_> {
         for (table, other, is_earlier) in [(before, after, true), (after, before, false)] {
             for key in &table.foreign_keys {
                 let own = Part::Key(key.name.clone());
-                let is_kept = other.foreign_keys.iter().any(|it| it.name == key.name);
+                let is_kept = other
+                    .foreign_keys
+                    .iter()
+                    .any(|other_key| other_key.name == key.name);
                 // The earlier text is outdated by a passed change, and the later one awaits a pending one.
                 let is_dated = !is_kept
-                    && parts.has(|it| [&own, &Part::DroppedKey, &Part::AddedKey].contains(&it));
+                    && parts.has(|part| [&own, &Part::DroppedKey, &Part::AddedKey].contains(&part));
                 for commit in self.parent_changes(table, key) {
                     if !is_dated || self.is_passed(commit) == is_earlier {
                         parts.add(self.is_passed(commit), own.clone());
@@ -275,7 +278,10 @@ impl RecoveryPoint<'_> {
                 )
             });
             let table = may_lose(&before.comment, &after.comment).then_some(Part::Other);
-            for part in columns.map(|it| Part::Column(it.name.clone())).chain(table) {
+            for part in columns
+                .map(|column| Part::Column(column.name.clone()))
+                .chain(table)
+            {
                 parts.add(self.is_passed(commit), part);
             }
         }
@@ -289,8 +295,8 @@ impl RecoveryPoint<'_> {
         };
         let altered = self.timeline.altered.get(&name);
         let is_renamed = |column: &String| {
-            altered.map_or(!self.manifest.table_changes.continues(&name), |it| {
-                it.origins.get(column) != Some(&ColumnOrigin::Kept(column.clone()))
+            altered.map_or(!self.manifest.table_changes.continues(&name), |earlier| {
+                earlier.origins.get(column) != Some(&ColumnOrigin::Kept(column.clone()))
             })
         };
         let affects = |part: &Part| match part {
@@ -298,7 +304,7 @@ impl RecoveryPoint<'_> {
             Part::Column(changed) => key
                 .references_columns
                 .iter()
-                .any(|it| is_same_name(it, changed) && is_renamed(it)),
+                .any(|column| is_same_name(column, changed) && is_renamed(column)),
             _ => false,
         };
         let commits = self
@@ -306,7 +312,7 @@ impl RecoveryPoint<'_> {
             .iter()
             .copied();
         commits
-            .filter(|it| name != table.full_name() && it.parts.iter().any(affects))
+            .filter(|commit| name != table.full_name() && commit.parts.iter().any(affects))
             .collect()
     }
 
@@ -320,18 +326,18 @@ impl RecoveryPoint<'_> {
         let name = table.source().full_name();
         let earlier = self.timeline.altered.get(&name);
         let mut names = BTreeSet::from([name.clone()]);
-        names.extend(earlier.map(|it| it.table.full_name()));
+        names.extend(earlier.map(|earlier| earlier.table.full_name()));
         // A copy lacks the foreign keys to other tables.
         let in_parent = self.parent_tables.get(&table.schema.full_name()).copied();
         let in_parent = in_parent.filter(|_| self.copied.is_disjoint(&names));
         let before = earlier
-            .map(|it| &it.table)
-            .or(in_parent.map(|it| &it.schema));
+            .map(|earlier| &earlier.table)
+            .or(in_parent.map(|table| &table.schema));
         let is_created = self.timeline.created.contains(&name);
         let mut parts = self.table_parts(&names);
         let is_definite = |part: &Part| *part != Part::Incidental;
         let known = match earlier
-            .map(|it| &it.table)
+            .map(|earlier| &earlier.table)
             .or(in_parent.map(ArchivedTable::source))
         {
             Some(before) => self.find_definition(before, table, &mut parts, gaps),
@@ -340,7 +346,10 @@ impl RecoveryPoint<'_> {
                 version => version.map(|_| Definition::Later),
             },
         };
-        let is_known = known.is_some() && self.changes_of(&names)[1].iter().all(|it| it.is_exact);
+        let is_known = known.is_some()
+            && self.changes_of(&names)[1]
+                .iter()
+                .all(|change| change.is_exact);
         let is_reshaped = earlier.is_some() || is_created;
         let nearest = || self.nearest_definition(before, &table.schema, &parts, gaps);
         let (exists, counter) = (before.is_some() || !is_created, table.schema.auto_increment);
@@ -349,11 +358,9 @@ impl RecoveryPoint<'_> {
             Definition::Earlier => (before.cloned(), false),
             Definition::Merged(merged, pairs) => {
                 let has_final_names = merged.place() == table.schema.place()
-                    && merged
-                        .columns
-                        .iter()
-                        .zip(&pairs)
-                        .all(|(it, [_, new])| new.as_ref().is_none_or(|new| *new == it.name));
+                    && merged.columns.iter().zip(&pairs).all(|(column, [_, new])| {
+                        new.as_ref().is_none_or(|new| *new == column.name)
+                    });
                 (Some(*merged), has_final_names)
             }
         };
@@ -388,7 +395,7 @@ impl RecoveryPoint<'_> {
             let kept = earlier
                 .origins
                 .values()
-                .filter(|it| matches!(it, ColumnOrigin::Kept(_)));
+                .filter(|origin| matches!(origin, ColumnOrigin::Kept(_)));
             // Only the earlier definition has the values of a dropped column.
             let prefers_earlier = parts.passed.is_empty() || kept.count() < table.columns.len();
             if !prefers_earlier || self.later_layouts.contains(&final_name) {
@@ -410,7 +417,9 @@ impl RecoveryPoint<'_> {
         }
         let loosens = |before: &TableSchema| {
             let changes = TableDifference::by_name(self.engine, before, after).changes;
-            changes.iter().any(|it| drops_constraint(before, it))
+            changes
+                .iter()
+                .any(|change| drops_constraint(before, change))
         };
         match parts.version(false, |_| true) {
             Some(Version::Later) => Definition::Later,
@@ -429,8 +438,10 @@ impl RecoveryPoint<'_> {
     ) -> Option<Definition> {
         let after = table.source();
         let earlier = self.timeline.altered.get(&after.full_name());
-        let origins =
-            earlier.map_or_else(|| origins_by_name(before, after), |it| it.origins.clone());
+        let origins = earlier.map_or_else(
+            || origins_by_name(before, after),
+            |earlier| earlier.origins.clone(),
+        );
         self.add_indirect_parts(before, after, parts);
         let versions = TableVersions {
             engine: self.engine,
@@ -444,14 +455,16 @@ impl RecoveryPoint<'_> {
         let (restored, columns): (&TableSchema, Vec<(String, ColumnPair)>) = match &definition {
             Definition::Merged(..) if table.source.is_some() => return None,
             Definition::Merged(merged, pairs) => {
-                let names = merged.columns.iter().map(|it| it.name.clone());
+                let names = merged.columns.iter().map(|column| column.name.clone());
                 (&**merged, names.zip(pairs.clone()).collect())
             }
             Definition::Earlier if earlier.is_some() => {
                 let pairs = versions.column_pairs().into_iter();
                 (
                     before,
-                    pairs.filter_map(|it| Some((it[0].clone()?, it))).collect(),
+                    pairs
+                        .filter_map(|pair| Some((pair[0].clone()?, pair)))
+                        .collect(),
                 )
             }
             _ => return Some(definition),
@@ -498,14 +511,15 @@ impl RecoveryPoint<'_> {
         let last = |part: Part| {
             commits
                 .iter()
-                .rposition(|it| self.is_passed(it) && it.parts.contains(&part))
+                .rposition(|commit| self.is_passed(commit) && commit.parts.contains(&part))
         };
         last(Part::Created).is_some() && last(Part::Created) >= last(Part::Dropped)
     }
 
     fn describe_omissions(&self, schema: &BackupSchema, gaps: &SchemaGaps) -> Vec<String> {
         let mut notes = Vec::new();
-        let restored = BTreeSet::from_iter(schema.tables.iter().map(|it| it.source().full_name()));
+        let restored =
+            BTreeSet::from_iter(schema.tables.iter().map(|table| table.source().full_name()));
         for (subject, commits) in &self.commits {
             if let DdlSubject::Table(name) = subject
                 && self.exists(commits)

@@ -32,22 +32,27 @@ impl RecoveryPoint<'_> {
         let [earlier, later] = objects.map(|all| {
             BTreeMap::from_iter(
                 all.iter()
-                    .filter(|it| !it.is_state())
-                    .map(|it| (it.title(), it)),
+                    .filter(|object| !object.is_state())
+                    .map(|object| (object.title(), object)),
             )
         });
-        let added = later.iter().filter(|it| !earlier.contains_key(it.0));
-        let added = Vec::from_iter(added.map(|it| *it.1));
+        let added = later.iter().filter(|entry| !earlier.contains_key(entry.0));
+        let added = Vec::from_iter(added.map(|entry| *entry.1));
         let mut refuse = |title: &str, commits: &[&DdlCommit]| {
-            let times = commits.iter().map(|it| ArchiveTimestamp(it.at));
-            let (before, after) = (times.clone().min().map(|it| shifted(it, -1)), times.max());
+            let times = commits.iter().map(|commit| ArchiveTimestamp(commit.at));
+            let (before, after) = (
+                times.clone().min().map(|time| shifted(time, -1)),
+                times.max(),
+            );
             gaps.undetermined_objects
                 .insert(title.to_owned(), RestorableTimes { before, after });
         };
         for (title, object) in earlier.iter().chain(&later) {
             let mut commits = self.commits_of(DdlSubject::Object(title.clone())).to_vec();
             let is_removed = !later.contains_key(title)
-                || commits.iter().any(|it| it.parts.contains(&Part::Created));
+                || commits
+                    .iter()
+                    .any(|commit| commit.parts.contains(&Part::Created));
             if is_removed && earlier.contains_key(title) {
                 commits.extend(self.possible_removals(object, &added));
             }
@@ -72,7 +77,7 @@ impl RecoveryPoint<'_> {
                     if parts
                         .passed
                         .intersection(&parts.pending)
-                        .any(|it| *it != Part::Dropped) =>
+                        .any(|part| *part != Part::Dropped) =>
                 {
                     refuse(&format!("any dropped {kind}"), commits);
                 }
@@ -88,9 +93,9 @@ impl RecoveryPoint<'_> {
         versions: [Option<&SchemaObject>; 2],
         commits: &mut Vec<&'a DdlCommit>,
     ) {
-        let [old, new] = versions.map(|version| version.map(|it| &it.statements));
+        let [old, new] = versions.map(|version| version.map(|object| &object.statements));
         let has_side =
-            [false, true].map(|side| commits.iter().any(|it| self.is_passed(it) == side));
+            [false, true].map(|side| commits.iter().any(|commit| self.is_passed(commit) == side));
         for (side, object) in versions.into_iter().enumerate() {
             let Some(object) = object.filter(|_| old != new) else {
                 continue;
@@ -99,7 +104,7 @@ impl RecoveryPoint<'_> {
                 let is_renamed = |column: &str| {
                     self.renamed_columns(table)
                         .iter()
-                        .any(|it| is_same_name(it, column))
+                        .any(|renamed| is_same_name(renamed, column))
                         && object.statements.iter().any(|sql| mentions(sql, column))
                 };
                 for &commit in self.commits_of(DdlSubject::Table(table.clone())) {
@@ -125,7 +130,7 @@ impl RecoveryPoint<'_> {
             .altered
             .get(table)
             .into_iter()
-            .flat_map(|it| &it.origins);
+            .flat_map(|earlier| &earlier.origins);
         Vec::from_iter(origins.flat_map(|(new, origin)| match origin {
             ColumnOrigin::Kept(old) if old != new => vec![old.clone(), new.clone()],
             _ => Vec::new(),
@@ -142,7 +147,7 @@ impl RecoveryPoint<'_> {
     ) {
         let is_reshaped = |name: &String| {
             let parts = self.parts_of(self.commits_of(DdlSubject::Table(name.clone())));
-            parts.has(|it| matches!(it, Part::Created | Part::Dropped))
+            parts.has(|part| matches!(part, Part::Created | Part::Dropped))
                 || !self.renamed_columns(name).is_empty()
                 || self.copied.contains(name)
                 || !self.manifest.table_changes.continues(name)
@@ -167,14 +172,15 @@ impl RecoveryPoint<'_> {
     fn possible_removals(&self, object: &SchemaObject, added: &[&SchemaObject]) -> Vec<&DdlCommit> {
         let drops = |subject: DdlSubject| {
             let commits = self.commits_of(subject).iter().copied();
-            Vec::from_iter(commits.filter(|it| it.parts.contains(&Part::Dropped)))
+            Vec::from_iter(commits.filter(|commit| commit.parts.contains(&Part::Dropped)))
         };
         if !drops(DdlSubject::Object(object.title())).is_empty() {
             return Vec::new();
         }
         let ownership = format!("SEQUENCE {} OWNED BY", object.name);
-        let mut tables = self.parent_tables.values().map(|it| it.source());
-        let owner = tables.find(|it| it.native_ddl.iter().any(|sql| sql.contains(&ownership)));
+        let mut tables = self.parent_tables.values().map(|table| table.source());
+        let owner =
+            tables.find(|table| table.native_ddl.iter().any(|sql| sql.contains(&ownership)));
         let tables = object
             .needs
             .iter()
@@ -184,7 +190,9 @@ impl RecoveryPoint<'_> {
         let mut commits = drops(DdlSubject::Kind(object.kind.clone()));
         let certain = of_tables.iter().find(|table| {
             (owner.is_some() || self.is_passed(table))
-                && commits.iter().any(|it| it.position == table.position)
+                && commits
+                    .iter()
+                    .any(|commit| commit.position == table.position)
         });
         if let Some(commit) = certain {
             return vec![*commit];
@@ -193,9 +201,12 @@ impl RecoveryPoint<'_> {
         if owner.is_none() && !object.kind.ends_with("view") {
             commits.extend(of_tables);
         }
-        for other in added.iter().filter(|it| it.kind == object.kind) {
+        for other in added.iter().filter(|other| other.kind == object.kind) {
             let own = self.commits_of(DdlSubject::Object(other.title()));
-            if own.iter().all(|it| !it.parts.contains(&Part::Created)) {
+            if own
+                .iter()
+                .all(|commit| !commit.parts.contains(&Part::Created))
+            {
                 commits.extend_from_slice(own);
             }
         }

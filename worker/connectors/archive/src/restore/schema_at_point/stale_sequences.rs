@@ -22,9 +22,10 @@ impl RecoveryPoint<'_> {
         later: &[SchemaObject],
         gaps: &mut SchemaGaps,
     ) {
-        let is_sequence_value = |it: &&SchemaObject| it.is_value() && it.owner_kind() == "sequence";
+        let is_sequence_value =
+            |object: &&SchemaObject| object.is_value() && object.owner_kind() == "sequence";
         let kept = later.iter().filter(is_sequence_value);
-        let kept = BTreeSet::from_iter(kept.map(|it| it.name.as_str()));
+        let kept = BTreeSet::from_iter(kept.map(|object| object.name.as_str()));
         let mut advanced = Vec::new();
         for value in restored.objects.iter().filter(is_sequence_value) {
             let parts = self.parts_of(self.commits_of(DdlSubject::Object(value.title())));

@@ -238,7 +238,10 @@ fn combine_errors(url: &str, mut errors: Vec<Error>) -> Error {
         reasons.join("; ")
     );
     // Waiting does not help if every host rejects the password or the certificate.
-    if errors.iter().all(|it| it.class == ErrorClass::Permanent) {
+    if errors
+        .iter()
+        .all(|error| error.class == ErrorClass::Permanent)
+    {
         let mut error = errors.swap_remove(0);
         error.failure.what = what;
         return error;

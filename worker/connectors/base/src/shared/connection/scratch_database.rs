@@ -64,7 +64,10 @@ pub fn scratch_job(name: &str) -> Result<JobUid> {
         let (side, index) = suffix.split_once('_').unwrap_or((suffix, "0"));
         side.parse::<Side>().is_ok() && index.parse::<u8>().is_ok()
     };
-    match name.strip_prefix(PREFIX).and_then(|it| it.split_once('_')) {
+    match name
+        .strip_prefix(PREFIX)
+        .and_then(|rest| rest.split_once('_'))
+    {
         Some((uid, suffix)) if is_uid(uid) && is_suffix(suffix) => Ok(JobUid(uid.to_owned())),
         _ => {
             let what = format!("{name} is not a scratch database of a drill");

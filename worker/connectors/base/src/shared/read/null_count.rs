@@ -60,7 +60,7 @@ impl ServerCounts {
         let results = list
             .trim_matches(['{', '}'])
             .split(',')
-            .map(|it| it.parse().ok());
+            .map(|count| count.parse().ok());
         let Some(results) = results.collect::<Option<Vec<u64>>>() else {
             return Err(Error::permanent(
                 Code::SourceFailed,
@@ -112,7 +112,11 @@ impl NullCheck {
     /// Passes on a result of `SourceReader::next`. A different number of rows is left to the
     /// reader's caller.
     pub fn pass(&mut self, batch: Option<RowBatch>) -> Result<Option<RowBatch>> {
-        let Some(counted) = self.counted.as_ref().filter(|it| !it.nulls.is_empty()) else {
+        let Some(counted) = self
+            .counted
+            .as_ref()
+            .filter(|counted| !counted.nulls.is_empty())
+        else {
             return Ok(batch);
         };
         if let Some(batch) = &batch {

@@ -33,7 +33,7 @@ impl ColumnDefinition {
             .into_iter()
             .find(|line| {
                 line.get(..start.len())
-                    .is_some_and(|it| it.eq_ignore_ascii_case(&start))
+                    .is_some_and(|prefix| prefix.eq_ignore_ascii_case(&start))
             });
         let sql = line.map_or_else(|| sql_builder::column_sql(column), str::to_owned);
         let mut definition = Self::parse(sql.trim_end_matches(','));
@@ -53,7 +53,7 @@ impl ColumnDefinition {
             && !table
                 .checks
                 .iter()
-                .any(|it| definition.has_check(&it.expression))
+                .any(|check| definition.has_check(&check.expression))
         {
             definition.check.clear();
         }

@@ -30,9 +30,9 @@ impl KeyStatements {
         job_tables: &BTreeSet<TableRef>,
     ) {
         let find = |name: TableRef| {
-            altered
-                .iter()
-                .find(|it| it.existing.name == name.name && it.existing.schema == name.schema)
+            altered.iter().find(|table| {
+                table.existing.name == name.name && table.existing.schema == name.schema
+            })
         };
         let (child, table) = (find(existing.place()), table_name(database, existing));
         let mut clauses = BTreeSet::new();
@@ -40,10 +40,11 @@ impl KeyStatements {
             let found = existing
                 .foreign_keys
                 .iter()
-                .find(|it| it.name.eq_ignore_ascii_case(&name));
+                .find(|other| other.name.eq_ignore_ascii_case(&name));
             let old = found.unwrap_or(key);
             let mut new = old.clone();
-            let mut is_dropped = child.is_some_and(|it| it.change.drops_foreign_key(position));
+            let mut is_dropped =
+                child.is_some_and(|child| child.change.drops_foreign_key(position));
             let mut is_affected = false;
             for (side, columns) in [
                 (child, &mut new.columns),
@@ -70,7 +71,7 @@ impl KeyStatements {
                 && existing
                     .foreign_keys
                     .iter()
-                    .all(|it| it.columns != new.columns);
+                    .all(|other| other.columns != new.columns);
             if is_dropped || !is_affected || !(found.is_some() || is_missing) {
                 continue;
             }
@@ -97,9 +98,9 @@ fn keep_index_clauses(planned: &TableSchema, table: &TableSchema, key: &ForeignK
     let indexes = table
         .indexes
         .iter()
-        .filter(|it| is_key_index(it, &key.columns))
-        .filter(|it| it.name != key.name || planned.indexes.contains(it));
+        .filter(|index| is_key_index(index, &key.columns))
+        .filter(|index| index.name != key.name || planned.indexes.contains(index));
     indexes
-        .map(|it| format!("RENAME INDEX {0} TO {0}", quote_ident(&it.name)))
+        .map(|index| format!("RENAME INDEX {0} TO {0}", quote_ident(&index.name)))
         .collect()
 }

@@ -223,9 +223,14 @@ fn sequence_statements(host: &MysqlHost, alteration: &SchemaAlteration) -> Vec<S
         }
     }
     let tables = alteration.tables.iter();
-    let changed = tables.filter(|it| it.before.target.sequence_ddl != it.after.target.sequence_ddl);
+    let changed =
+        tables.filter(|table| table.before.target.sequence_ddl != table.after.target.sequence_ddl);
     let mut statements = sql_builder::sequence_statements(changed.map(|table| &table.after));
-    for sequence in alteration.objects.iter().filter(|it| it.kind == "sequence") {
+    for sequence in alteration
+        .objects
+        .iter()
+        .filter(|object| object.kind == "sequence")
+    {
         let (database, name) = host.locate(&host.database, &sequence.kind, &sequence.name);
         let qualifier = match host.selection {
             Some(_) => quote_ident(&database) + ".",
@@ -297,18 +302,20 @@ pub(crate) async fn parent_tables(
             .await?
             .concat()
             .iter()
-            .any(|it| it != "VIEW")
+            .any(|kind| kind != "VIEW")
         {
             found = read_tables(session, database, std::slice::from_ref(name))
                 .await?
                 .pop();
         }
         // No other table can be a parent.
-        let found = found.filter(|it| {
-            it.native_options.contains("ENGINE=InnoDB")
-                && !it.native_options.contains("PARTITION BY")
+        let found = found.filter(|table| {
+            table.native_options.contains("ENGINE=InnoDB")
+                && !table.native_options.contains("PARTITION BY")
         });
-        parents.push(found.map_or(ParentTable::Missing, |it| ParentTable::Found(Box::new(it))));
+        parents.push(found.map_or(ParentTable::Missing, |table| {
+            ParentTable::Found(Box::new(table))
+        }));
     }
     Ok(parents)
 }
@@ -348,7 +355,7 @@ async fn read_tables(
         for key in &mut table.foreign_keys {
             let schema = key.references_schema.take().or(table.schema.clone());
             key.references_schema =
-                schema.filter(|it| it != database || session.host().selection.is_some());
+                schema.filter(|name| name != database || session.host().selection.is_some());
         }
         create_table_parser::parse_create_table(&create, table);
     }

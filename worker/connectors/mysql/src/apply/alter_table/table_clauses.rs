@@ -41,7 +41,7 @@ impl<'a> TableClauses<'a> {
     ) -> Result<Self> {
         change.require_alterable(true)?;
         require_supported_types(&change.after.target)?;
-        let names = Vec::from_iter(existing.columns.iter().map(|it| it.name.as_str()));
+        let names = Vec::from_iter(existing.columns.iter().map(|column| column.name.as_str()));
         let mut table = Self {
             change,
             existing,
@@ -72,7 +72,7 @@ impl<'a> TableClauses<'a> {
                 let Some(index) = existing
                     .columns
                     .iter()
-                    .position(|it| it.name.eq_ignore_ascii_case(name))
+                    .position(|column| column.name.eq_ignore_ascii_case(name))
                 else {
                     return Err(self
                         .change
@@ -104,7 +104,7 @@ impl<'a> TableClauses<'a> {
             default_collation(self.existing)
         };
         let [stated, effective] = [default_collation(table), effective]
-            .map(|it| Engine::Mysql.dialect().settled(it.join(" ")));
+            .map(|options| Engine::Mysql.dialect().settled(options.join(" ")));
         if stated != effective {
             definition.state_collation(column);
         }
@@ -300,7 +300,7 @@ impl<'a> TableClauses<'a> {
 
     fn alter_indexes(&mut self) -> Result<()> {
         let (before, existing) = (&self.change.before.target, self.existing);
-        let names = Vec::from_iter(existing.indexes.iter().map(|it| it.name.as_str()));
+        let names = Vec::from_iter(existing.indexes.iter().map(|index| index.name.as_str()));
         let (mut dropped, renamed) = pending_indexes(self.change, &names);
         let keys = named_foreign_keys(before);
         for index in &existing.indexes {
@@ -314,12 +314,12 @@ impl<'a> TableClauses<'a> {
                 .indexes
                 .iter()
                 .chain(&self.change.after.target.indexes)
-                .any(|it| it.name == index.name);
+                .any(|other| other.name == index.name);
             let own_key = keys
                 .iter()
                 .position(|(name, key)| *name == index.name && is_key_index(index, &key.columns));
-            let is_orphan =
-                !is_planned && own_key.is_some_and(|it| self.change.drops_foreign_key(it));
+            let is_orphan = !is_planned
+                && own_key.is_some_and(|position| self.change.drops_foreign_key(position));
             if !(is_affected || is_orphan) || dropped.contains(&index.name.as_str()) {
                 continue;
             }
@@ -334,15 +334,15 @@ impl<'a> TableClauses<'a> {
             }
             dropped.push(&index.name);
             self.key_columns
-                .extend(index.columns.first().map(|it| it.name.clone()));
+                .extend(index.columns.first().map(|column| column.name.clone()));
         }
         for index in before
             .indexes
             .iter()
-            .filter(|it| self.change.changes(TableChange::DropIndex, &it.name))
+            .filter(|index| self.change.changes(TableChange::DropIndex, &index.name))
         {
             self.key_columns
-                .extend(index.columns.first().map(|it| it.name.clone()));
+                .extend(index.columns.first().map(|column| column.name.clone()));
         }
         self.clauses.extend(
             dropped
@@ -389,7 +389,7 @@ impl<'a> TableClauses<'a> {
                 && table
                     .columns
                     .iter()
-                    .any(|it| ColumnDefinition::new(table, it).has_check(&check.expression))
+                    .any(|column| ColumnDefinition::new(table, column).has_check(&check.expression))
         };
         let mut existing = self.existing.checks.clone();
         existing.retain(|check| !check.name.is_empty());
@@ -401,7 +401,11 @@ impl<'a> TableClauses<'a> {
             },
             Vec::new(),
         );
-        for check in before.checks.iter().filter(|it| !is_inline(before, it)) {
+        for check in before
+            .checks
+            .iter()
+            .filter(|check| !is_inline(before, check))
+        {
             let is_dropped = self.change.has(&TableChange::DropCheck(check.clone()));
             // MySQL cannot rename a column that a constraint uses.
             let expression = self.with_new_names(&check.expression);
@@ -425,7 +429,7 @@ impl<'a> TableClauses<'a> {
         }
         if let Some(check) = existing
             .iter()
-            .find(|it| self.uses_dropped_column(&it.expression))
+            .find(|check| self.uses_dropped_column(&check.expression))
         {
             return Err(self
                 .change
@@ -460,5 +464,5 @@ impl<'a> TableClauses<'a> {
 
 /// Returns whether the server may have created `index` for a foreign key on `columns`.
 pub(crate) fn is_key_index(index: &Index, columns: &[String]) -> bool {
-    !index.unique && index.columns.iter().map(|it| &it.name).eq(columns)
+    !index.unique && index.columns.iter().map(|column| &column.name).eq(columns)
 }

@@ -17,7 +17,7 @@ pub(crate) fn default_collation(table: &TableSchema) -> Vec<&str> {
     split_options(table)
         .0
         .into_iter()
-        .filter(|it| is_collation(it))
+        .filter(|option| is_collation(option))
         .collect()
 }
 
@@ -40,7 +40,7 @@ pub(crate) fn option_clauses(change: &TableAlteration) -> Result<Vec<String>> {
     for &option in old
         .iter()
         .chain(&new)
-        .filter(|it| !is_collation(it) && old.contains(it) != new.contains(it))
+        .filter(|option| !is_collation(option) && old.contains(option) != new.contains(option))
     {
         let Some((name, _)) = option.split_once('=') else {
             return Err(change.unsupported(&format!("its option {option} changed")));
@@ -74,7 +74,7 @@ fn is_same(left: &str, right: &str) -> bool {
         let tokens = Engine::Mysql
             .syntax()
             .tokens(sql)
-            .filter(|it| !it.text.trim().is_empty());
+            .filter(|token| !token.text.trim().is_empty());
         Vec::from_iter(tokens.map(|token| token.value()))
     };
     left == right || words(left) == words(right)

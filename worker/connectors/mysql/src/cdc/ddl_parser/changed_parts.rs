@@ -37,7 +37,9 @@ impl DdlParser<'_> {
             }
             ("ALTER", "table") => {
                 let (table, (clauses, _)) = (self.table_at(name)?, self.split_clauses(name)?);
-                let parts = clauses.into_iter().flat_map(|it| self.keys_and_options(it));
+                let parts = clauses
+                    .into_iter()
+                    .flat_map(|clause| self.keys_and_options(clause));
                 changes.extend(parts.map(|part| (table.clone(), part)));
             }
             (_, "table" | "tables") => {}

@@ -69,7 +69,10 @@ impl LayoutCursor {
     /// Returns the table's layout at the position, unless that is the planned one.
     pub(crate) fn layout(&self, table: TableNo) -> Option<(&TableHistory, &Layout)> {
         let (next_end, history) = (self.next_end?, self.history.get(&table)?);
-        let layout = history.layouts.iter().find(|it| it.until >= next_end)?;
+        let layout = history
+            .layouts
+            .iter()
+            .find(|layout| layout.until >= next_end)?;
         Some((history, layout))
     }
 
@@ -77,7 +80,7 @@ impl LayoutCursor {
     pub(crate) fn is_traced(&self, table: TableNo, position: LogOrder) -> bool {
         self.history
             .get(&table)
-            .is_some_and(|it| position <= it.traced_to)
+            .is_some_and(|history| position <= history.traced_to)
     }
 }
 

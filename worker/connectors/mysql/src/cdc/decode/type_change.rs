@@ -54,7 +54,7 @@ impl CellRewrite {
             (T::Bit { width: old }, T::Bit { width: new }) => old <= new,
             (T::Set { values: old }, T::Set { values: new }) => new.starts_with(old),
             (T::Enum { values: old }, T::Enum { values: new }) => {
-                let index = |label| Some(new.iter().position(|it| it == label)? + 1);
+                let index = |label| Some(new.iter().position(|other| other == label)? + 1);
                 let indexes = old.iter().map(index).collect::<Option<_>>()?;
                 if form == CellForm::Native && !new.starts_with(old) {
                     return Some(Self::Renumber(indexes));
@@ -137,6 +137,6 @@ fn string_type(column: &Column) -> Option<(&str, u64)> {
     let (size, family) = native.split_at_checked(native.len().checked_sub(4)?)?;
     let rank = ["tiny", "", "medium", "long"]
         .iter()
-        .position(|it| *it == size)?;
+        .position(|prefix| *prefix == size)?;
     Some((family, (256 << (8 * rank)) - 1))
 }

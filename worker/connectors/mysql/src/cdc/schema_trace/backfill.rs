@@ -94,9 +94,13 @@ fn literal_cell(
         T::Enum { values } | T::Set { values } if form == CellForm::Canonical => {
             verbatim_if(text.is_empty() || values.iter().any(|label| label == text))
         }
-        T::Enum { values } => Some((values.iter().position(|it| it == text)? + 1).to_string()),
+        T::Enum { values } => {
+            Some((values.iter().position(|label| label == text)? + 1).to_string())
+        }
         T::Set { .. } if text.is_empty() => Some("0".to_owned()),
-        T::Set { values } => Some((1_u64 << values.iter().position(|it| it == text)?).to_string()),
+        T::Set { values } => {
+            Some((1_u64 << values.iter().position(|label| label == text)?).to_string())
+        }
         // MySQL normalizes documents, whereas MariaDB stores their text.
         T::Json => verbatim_if(native == "longtext" || matches!(text, "{}" | "[]")),
         T::Text { .. } if native.starts_with("char") => Some(text.trim_end_matches(' ').to_owned()),
@@ -157,7 +161,7 @@ fn temporal(text: &str, pattern: &str, digits: u8) -> Option<String> {
 
 fn with_fraction(whole: &str, fraction: &str, digits: usize) -> Option<String> {
     let fraction = fraction.trim_end_matches('0');
-    let fits = fraction.len() <= digits && fraction.bytes().all(|it| it.is_ascii_digit());
+    let fits = fraction.len() <= digits && fraction.bytes().all(|byte| byte.is_ascii_digit());
     let point = if digits == 0 { "" } else { "." };
     fits.then(|| format!("{whole}{point}{fraction:0<digits$}"))
 }

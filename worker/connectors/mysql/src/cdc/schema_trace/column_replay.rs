@@ -89,7 +89,7 @@ impl ColumnReplay {
     pub(super) fn layout(&self) -> Vec<(ColumnId, Column)> {
         self.columns
             .iter()
-            .map(|it| (it.id, it.column.clone()))
+            .map(|traced| (traced.id, traced.column.clone()))
             .collect()
     }
 
@@ -119,11 +119,12 @@ impl ColumnReplay {
                 self.default_charset = Some(charset.clone());
             }
         }
-        let old_names = Vec::from_iter(self.columns.iter().map(|it| it.column.name.clone()));
+        let old_names =
+            Vec::from_iter(self.columns.iter().map(|traced| traced.column.name.clone()));
         let old_index = |name: &str| {
             old_names
                 .iter()
-                .position(|it| equals_ignoring_case(it, name))
+                .position(|old_name| equals_ignoring_case(old_name, name))
         };
         let (mut changed, mut dropped, mut placed) = (Vec::new(), Vec::new(), Vec::new());
         for clause in clauses {
@@ -167,7 +168,7 @@ impl ColumnReplay {
     fn index_of(&self, name: &str) -> Option<usize> {
         self.columns
             .iter()
-            .position(|it| equals_ignoring_case(&it.column.name, name))
+            .position(|traced| equals_ignoring_case(&traced.column.name, name))
     }
 
     /// Inserts an added column, or moves a redefined one.
@@ -235,7 +236,10 @@ impl ColumnReplay {
         session: &SessionContext,
     ) -> Option<()> {
         let mut new = self.resolve(definition, session)?;
-        let has_generated = self.columns.iter().any(|it| it.column.generated.is_some());
+        let has_generated = self
+            .columns
+            .iter()
+            .any(|traced| traced.column.generated.is_some());
         let traced = &mut self.columns[index];
         let old = &traced.column;
         new.nullable &= !traced.is_in_primary_key;
@@ -250,7 +254,8 @@ impl ColumnReplay {
             || new.generated.is_some();
         let rewrite = CellRewrite::between(old, &new, self.form, session.is_strict());
         // A generated column may depend on the text of the value.
-        let rewrite = rewrite.filter(|it| !has_generated || *it == CellRewrite::Unchanged);
+        let rewrite =
+            rewrite.filter(|rewrite| !has_generated || *rewrite == CellRewrite::Unchanged);
         match rewrite.filter(|_| !computes_values) {
             Some(rewrite) => {
                 if let Backfill::Value(cell) = &mut traced.backfill {
@@ -274,5 +279,9 @@ pub(super) fn next_id(last_id: &mut ColumnId) -> ColumnId {
 
 fn default_charset(table: &TableSchema) -> Option<String> {
     let mut options = table.native_options.split_whitespace();
-    charset_of(options.find_map(|it| it.strip_prefix("CHARSET=").or(it.strip_prefix("COLLATE=")))?)
+    charset_of(options.find_map(|option| {
+        option
+            .strip_prefix("CHARSET=")
+            .or(option.strip_prefix("COLLATE="))
+    })?)
 }

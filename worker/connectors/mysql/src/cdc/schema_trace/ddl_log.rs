@@ -26,7 +26,11 @@ pub(crate) async fn read_ddl_log(
     let (_, end) = Box::pin(locate_reader(host, end, &from.identity)).await?;
     scan.start_at(source, &after);
     scan.extend(host, &end.point, usize::MAX).await?;
-    for statement in scan.statements.iter().filter(|it| !it.is_passed(&after)) {
+    for statement in scan
+        .statements
+        .iter()
+        .filter(|statement| !statement.is_passed(&after))
+    {
         for (subject, parts) in net_changes(&scan.source, statement) {
             let commit = DdlCommit::new(statement.commit.clone(), statement.at, subject, parts);
             log.commits.push(commit);

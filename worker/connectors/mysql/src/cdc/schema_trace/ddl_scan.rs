@@ -198,9 +198,10 @@ impl DdlScan {
             };
         }
         self.start = after.order();
-        self.statements.retain(|it| it.position > after.order());
+        self.statements
+            .retain(|statement| statement.position > after.order());
         for positions in self.parent_changes.values_mut() {
-            positions.retain(|it| *it > after.order());
+            positions.retain(|position| *position > after.order());
         }
     }
 
@@ -214,7 +215,7 @@ impl DdlScan {
         let positions = self
             .parent_changes
             .get(&(table_key(database, table), change));
-        positions.is_some_and(|all| all.iter().any(|it| *it < statement.position))
+        positions.is_some_and(|all| all.iter().any(|position| *position < statement.position))
     }
 
     pub(crate) fn end(&self) -> LogOrder {
@@ -302,7 +303,10 @@ impl DdlScan {
     }
 
     fn record_rows(&mut self, data: &[u8], change: ParentChange) {
-        let (end, last_statement) = (self.end(), self.statements.last().map(|it| it.position));
+        let (end, last_statement) = (
+            self.end(),
+            self.statements.last().map(|statement| statement.position),
+        );
         if let Some(table) = self.mapped_tables.get(&table_id(data)) {
             let positions = self
                 .parent_changes
@@ -316,7 +320,7 @@ impl DdlScan {
     fn record_commit(&mut self) {
         let earlier = self
             .statements
-            .partition_point(|it| it.position <= self.transaction_start);
+            .partition_point(|statement| statement.position <= self.transaction_start);
         for at in earlier..self.statements.len() {
             self.statements[at].commit = self.end_position();
         }
@@ -339,7 +343,11 @@ impl DdlScan {
         };
         let mut parts = parser.changed_parts(&operations).unwrap_or_default();
         parts.retain(|(_, object, _)| self.source.is_database(&object.database));
-        if parts.is_empty() && !operations.iter().any(|it| self.source.affects(it, None)) {
+        if parts.is_empty()
+            && !operations
+                .iter()
+                .any(|operation| self.source.affects(operation, None))
+        {
             return None;
         }
         let last_row = parts
@@ -354,7 +362,11 @@ impl DdlScan {
             .map(str::to_lowercase)
             .any(|name| matches!(name.as_str(), "sql_mode" | "time_zone" | "timestamp"));
         // The lexer decodes only the escape sequences that the catalog prints.
-        let has_rare_escape = |part: &str| [r"\b", r"\%", r"\_"].iter().any(|it| part.contains(it));
+        let has_rare_escape = |part: &str| {
+            [r"\b", r"\%", r"\_"]
+                .iter()
+                .any(|escape| part.contains(escape))
+        };
         session.has_unusual_mode |= statement.text.split(r"\\").any(has_rare_escape);
         Some(LoggedDdl {
             position: self.end(),

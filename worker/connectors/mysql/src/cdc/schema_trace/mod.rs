@@ -130,11 +130,14 @@ impl ChangedTable<'_> {
         self.replay
             .statements
             .last()
-            .is_some_and(|it| it.position > position)
+            .is_some_and(|statement| statement.position > position)
     }
 
     fn contradicts_catalog(&self) -> bool {
-        self.unlisted_name.is_some() || self.current.is_some_and(|it| self.replay.contradicts(it))
+        self.unlisted_name.is_some()
+            || self
+                .current
+                .is_some_and(|table| self.replay.contradicts(table))
     }
 }
 
@@ -153,7 +156,7 @@ impl TraceRequest<'_> {
             let tables = self.changed_tables(scan, &catalog.tables);
             let (busy, settled): (Vec<_>, Vec<_>) = tables
                 .into_iter()
-                .partition(|it| it.is_altered_after(start));
+                .partition(|table| table.is_altered_after(start));
             let has_contradiction = settled.iter().any(ChangedTable::contradicts_catalog);
             inspections += 1;
             contradictions += u32::from(has_contradiction);
@@ -179,11 +182,11 @@ impl TraceRequest<'_> {
         catalog: &'a [TableSchema],
     ) -> Vec<ChangedTable<'a>> {
         let key = |schema: Option<&String>, name: &str| {
-            [schema.map_or("", String::as_str), name].map(|it| self.names.normalize_case(it))
+            [schema.map_or("", String::as_str), name].map(|part| self.names.normalize_case(part))
         };
         let by_name: HashMap<_, _> = catalog
             .iter()
-            .map(|it| (key(it.schema.as_ref(), &it.name), it))
+            .map(|table| (key(table.schema.as_ref(), &table.name), table))
             .collect();
         let (no_history, mut changed) = (TableHistory::default(), Vec::new());
         for (no, plan) in (0..).map(TableNo).zip(&self.request.tables) {
@@ -210,7 +213,7 @@ impl TraceRequest<'_> {
             let current = listed(plan.source.schema.as_ref(), &plan.source.name)
                 .or_else(|| listed(replay.schema, new_name?));
             let expected = new_name.or(replay.name.filter(|_| replay.is_followed(&plan.source)));
-            if current.is_some_and(|it| self.may_cascade_early(scan, &replay, it, catalog)) {
+            if current.is_some_and(|table| self.may_cascade_early(scan, &replay, table, catalog)) {
                 replay.unlogged_rows = Some(REASON_CASCADES);
             }
             if !current.is_some_and(|current| replay.is_unchanged(current)) {
@@ -239,10 +242,10 @@ impl TraceRequest<'_> {
             return false;
         };
         let mut keys = Vec::from_iter(&current.foreign_keys);
-        keys.retain(|it| !replay.planned.foreign_keys.contains(it));
+        keys.retain(|key| !replay.planned.foreign_keys.contains(key));
         let follows_updates = keys
             .iter()
-            .any(|it| it.on_update == "CASCADE" || it.on_update.starts_with("SET"));
+            .any(|key| key.on_update == "CASCADE" || key.on_update.starts_with("SET"));
         let mut ancestors = BTreeSet::new();
         while let Some(key) = keys.pop() {
             let parent = key.references_table.as_str();
@@ -253,12 +256,13 @@ impl TraceRequest<'_> {
                     .request
                     .tables
                     .iter()
-                    .map(|it| &it.source)
+                    .map(|plan| &plan.source)
                     .chain(catalog);
-                let definitions = tables.filter(|it| {
-                    it.schema == key.references_schema && scan.source.is_same_name(&it.name, parent)
+                let definitions = tables.filter(|table| {
+                    table.schema == key.references_schema
+                        && scan.source.is_same_name(&table.name, parent)
                 });
-                keys.extend(definitions.flat_map(|it| &it.foreign_keys));
+                keys.extend(definitions.flat_map(|table| &table.foreign_keys));
             }
         }
         let is_unsafe = |(schema, name): (Option<&String>, &str)| {
@@ -268,10 +272,14 @@ impl TraceRequest<'_> {
                 (source.database.as_str(), name),
             );
             let since = no.map(|no| self.request.since.get(&no).copied().unwrap_or_default());
-            let mut operations = scan.statements.iter().flat_map(|it| &it.operations);
+            let mut operations = scan
+                .statements
+                .iter()
+                .flat_map(|statement| &statement.operations);
             since.is_none_or(|since| since > self.request.after.order)
-                || operations.any(|it| {
-                    !matches!(it, TableOperation::Alter(..)) && source.affects(it, Some(name))
+                || operations.any(|operation| {
+                    !matches!(operation, TableOperation::Alter(..))
+                        && source.affects(operation, Some(name))
                 })
                 || scan.has_change_before(table, ParentChange::Delete, last)
                 || (follows_updates && scan.has_change_before(table, ParentChange::Update, last))
@@ -285,7 +293,7 @@ impl TraceRequest<'_> {
         let oldest = self
             .request
             .kept_from
-            .map_or(reread_from, |it| it.min(reread_from));
+            .map_or(reread_from, |position| position.min(reread_from));
         let mut trace = SchemaTrace::default();
         for table in tables {
             if table.current.is_none() {
@@ -325,9 +333,11 @@ impl TraceRequest<'_> {
 
 /// Returns the position of the first statement on any of the tables, or the highest position.
 fn first_change(tables: &[ChangedTable<'_>]) -> LogOrder {
-    let firsts = tables.iter().filter_map(|it| it.replay.statements.first());
+    let firsts = tables
+        .iter()
+        .filter_map(|table| table.replay.statements.first());
     firsts
-        .map(|it| it.position)
+        .map(|statement| statement.position)
         .min()
         .unwrap_or(SKIP_ALL_CHANGES)
 }

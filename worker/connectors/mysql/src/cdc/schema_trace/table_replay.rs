@@ -96,7 +96,7 @@ impl<'a> TableReplay<'a> {
     pub(super) fn apply(&mut self, statement: &'a LoggedDdl) {
         let affects = |source: &SourceSettings, name: &str| {
             let mut operations = statement.operations.iter();
-            operations.any(|it| source.affects(it, Some(name)))
+            operations.any(|operation| source.affects(operation, Some(name)))
         };
         let schema = self.planned.schema.as_ref();
         let former = (self.schema != schema).then(|| self.server.within(schema));
@@ -173,7 +173,10 @@ impl<'a> TableReplay<'a> {
 
     /// Returns whether `table` is the followed table rather than a replacement.
     pub(crate) fn is_followed(&self, table: &TableSchema) -> bool {
-        table.schema.iter().all(|it| self.source.is_database(it))
+        table
+            .schema
+            .iter()
+            .all(|schema| self.source.is_database(schema))
             && self
                 .name
                 .is_some_and(|name| self.source.is_same_name(name, &table.name))
@@ -210,8 +213,11 @@ impl<'a> TableReplay<'a> {
             ..TableTrace::default()
         };
         trace.history.traced_to = end;
-        let is_unexplained = current.is_some_and(|it| self.contradicts(it));
-        match (current.filter(|it| self.is_followed(it)), self.lost_columns) {
+        let is_unexplained = current.is_some_and(|table| self.contradicts(table));
+        match (
+            current.filter(|table| self.is_followed(table)),
+            self.lost_columns,
+        ) {
             (None, _) => self.match_by_name(&mut trace, REASON_DROPPED),
             (_, Some(why)) => self.match_by_name(&mut trace, why),
             _ if is_unexplained => self.match_by_name(&mut trace, REASON_MISMATCH),
@@ -219,7 +225,8 @@ impl<'a> TableReplay<'a> {
         }
         match (self.postponed_drop(), &mut trace.definition) {
             (Some(position), Some(definition)) if trace.unlogged_rows.is_none() => {
-                self.statements.retain(|it| it.position < position);
+                self.statements
+                    .retain(|statement| statement.position < position);
                 trace.history.traced_to = self.statements.last()?.position;
                 self.layouts.last_mut()?.until = position;
                 definition.native_options = self.with_added_partitions(definition);
@@ -230,10 +237,14 @@ impl<'a> TableReplay<'a> {
             trace.changed_at = self
                 .statements
                 .iter()
-                .map(|it| (it.position, it.at))
+                .map(|statement| (statement.position, statement.at))
                 .collect();
         }
-        let texts = Vec::from_iter(self.statements.iter().map(|it| it.text.as_str()));
+        let texts = Vec::from_iter(
+            self.statements
+                .iter()
+                .map(|statement| statement.text.as_str()),
+        );
         trace.statement = texts.join("; ").chars().take(MAX_STATEMENT_CHARS).collect();
         if texts.is_empty() {
             trace.statement = "the table's definition changed".to_owned();
@@ -245,9 +256,9 @@ impl<'a> TableReplay<'a> {
     }
 
     fn match_by_name(&mut self, trace: &mut TableTrace, why: &str) {
-        let is_explained = !trace.definition.iter().any(|it| self.contradicts(it));
+        let is_explained = !trace.definition.iter().any(|table| self.contradicts(table));
         let last = self.statements.last().filter(|_| is_explained);
-        let until = last.map_or(trace.history.traced_to, |it| it.position);
+        let until = last.map_or(trace.history.traced_to, |statement| statement.position);
         self.layouts = vec![Layout::new(until, self.planned.place(), Vec::new())];
         trace.unlogged_rows = Some(why.to_owned());
         if let Some(current) = &trace.definition {
@@ -323,16 +334,17 @@ impl<'a> TableReplay<'a> {
         let mut later = self
             .statements
             .iter()
-            .filter(|it| it.position > statement.position)
-            .flat_map(|it| &it.operations);
+            .filter(|other| other.position > statement.position)
+            .flat_map(|statement| &statement.operations);
         let changes_columns = |clause: &AlterClause| {
             matches!(
                 clause,
                 AlterClause::AddColumn { .. } | AlterClause::ChangeColumn { .. }
             )
         };
-        let changes_layout =
-            later.any(|it| it.clauses().is_empty() || it.clauses().iter().any(changes_columns));
+        let changes_layout = later.any(|operation| {
+            operation.clauses().is_empty() || operation.clauses().iter().any(changes_columns)
+        });
         (statement.last_row > self.after && !changes_layout).then_some(statement.position)
     }
 
@@ -340,10 +352,13 @@ impl<'a> TableReplay<'a> {
     /// appended. No planned one gets other bounds, because a later drop depends on them.
     fn with_added_partitions(&self, current: &TableSchema) -> String {
         let (planned, mut added) = (partition_names(self.planned), BTreeSet::new());
-        let operations = self.statements.iter().flat_map(|it| &it.operations);
+        let operations = self
+            .statements
+            .iter()
+            .flat_map(|statement| &statement.operations);
         for clause in operations.flat_map(TableOperation::clauses) {
             if let AlterClause::Repartition(names) = clause {
-                let names = BTreeSet::from_iter(names.iter().map(|it| it.to_lowercase()));
+                let names = BTreeSet::from_iter(names.iter().map(|name| name.to_lowercase()));
                 if !names.is_disjoint(&planned) {
                     break;
                 }
@@ -355,7 +370,7 @@ impl<'a> TableReplay<'a> {
             return options.clone();
         };
         let mut definitions = split_partitions(current).1;
-        definitions.retain(|it| added.contains(&partition_name(it).to_lowercase()));
+        definitions.retain(|definition| added.contains(&partition_name(definition).to_lowercase()));
         definitions.insert(0, last);
         options.replacen(last, &definitions.join(",\n "), 1)
     }
@@ -371,11 +386,13 @@ impl<'a> TableReplay<'a> {
             .map(|(_, name)| name.to_string());
         trace.dropped_partitions = names.collect();
         // No earlier row can be applied, because it may belong to a dropped range.
-        let earlier = self.layouts.partition_point(|it| it.until < last.position);
+        let earlier = self
+            .layouts
+            .partition_point(|layout| layout.until < last.position);
         self.layouts[..earlier]
             .iter_mut()
-            .for_each(|it| it.columns.clear());
-        if let Some(name) = self.layouts.get(earlier).map(|it| it.name.clone()) {
+            .for_each(|layout| layout.columns.clear());
+        if let Some(name) = self.layouts.get(earlier).map(|layout| layout.name.clone()) {
             self.layouts
                 .insert(earlier, Layout::new(last.position, name, Vec::new()));
         }
@@ -389,7 +406,7 @@ fn is_change_key(table: &TableSchema, index_name: &str) -> bool {
         && table.indexes.iter().any(|index| {
             index.unique
                 && equals_ignoring_case(&index.name, index_name)
-                && index.columns.iter().map(|it| &it.name).eq(&key)
+                && index.columns.iter().map(|column| &column.name).eq(&key)
         })
 }
 
@@ -397,6 +414,6 @@ fn is_change_key(table: &TableSchema, index_name: &str) -> bool {
 fn partition_names(table: &TableSchema) -> BTreeSet<String> {
     let definitions = split_partitions(table).1.into_iter();
     definitions
-        .map(|it| partition_name(it).to_lowercase())
+        .map(|definition| partition_name(definition).to_lowercase())
         .collect()
 }

@@ -142,7 +142,7 @@ impl StatementClassifier<'_> {
             tables.extend(
                 operation
                     .tables()
-                    .filter_map(|it| self.names.find(&it.database, &it.name)),
+                    .filter_map(|table| self.names.find(&table.database, &table.name)),
             );
             match operation {
                 TableOperation::DropDatabase(name) => tables.extend(self.names.of_database(name)),
@@ -170,7 +170,7 @@ impl StatementClassifier<'_> {
             let clauses = first.clauses();
             touched.cascades = clauses
                 .iter()
-                .any(|it| matches!(it, AlterClause::AddCascade));
+                .any(|clause| matches!(clause, AlterClause::AddCascade));
             touched.added = added_column(clauses).filter(|_| effect == DdlEffect::Columns);
         }
         class

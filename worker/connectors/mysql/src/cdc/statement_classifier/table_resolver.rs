@@ -46,7 +46,7 @@ impl TableResolver {
             deferred: BTreeSet::new(),
             ignores_case,
             database: database.to_owned(),
-            databases: selection.as_ref().and_then(|it| it.source.databases()),
+            databases: selection.as_ref().and_then(|spec| spec.source.databases()),
             selection,
             strangers: BTreeSet::new(),
         };

@@ -36,7 +36,7 @@ pub(crate) fn is_internal(name: &str) -> bool {
         .strip_prefix("sterna_")
         .and_then(|rest| rest.split('_').next());
     let is_staging =
-        job.is_some_and(|it| it.len() == 12 && it.bytes().all(|digit| digit.is_ascii_hexdigit()));
+        job.is_some_and(|id| id.len() == 12 && id.bytes().all(|digit| digit.is_ascii_hexdigit()));
     is_staging || SYSTEM_DATABASES.contains(&name) || name.starts_with("#mysql50#")
 }
 
@@ -51,7 +51,7 @@ impl MysqlHost {
     pub(crate) fn databases_of<'a>(&'a self, tables: &'a [TableSchema]) -> BTreeSet<&'a str> {
         let schemas = tables
             .iter()
-            .filter_map(|it| it.schema.as_deref())
+            .filter_map(|table| table.schema.as_deref())
             .filter(|_| self.selection.is_some());
         schemas.chain([self.database.as_str()]).collect()
     }

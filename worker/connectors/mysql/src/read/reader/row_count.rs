@@ -101,7 +101,7 @@ fn table_counts_sql(host: &MysqlHost, requests: &[ReadRequest]) -> String {
         let rows = request
             .condition
             .as_deref()
-            .map(|it| format!(" WHERE {it}"));
+            .map(|condition| format!(" WHERE {condition}"));
         count_sql(host, request) + &rows.unwrap_or_default()
     }));
     match &counts[..] {

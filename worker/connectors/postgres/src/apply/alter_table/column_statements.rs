@@ -30,7 +30,9 @@ pub(crate) fn alter_columns(script: &mut Script, table: &AlteredTable<'_>) -> Re
                     .changed_columns
                     .push(changed_column(table, existing, false));
                 let mut ancestors = table.ancestors.iter();
-                if !existing.is_inherited || !ancestors.any(|it| it.is_retyped(&column.name)) {
+                if !existing.is_inherited
+                    || !ancestors.any(|ancestor| ancestor.is_retyped(&column.name))
+                {
                     conversions.push(conversion(table, column, None));
                     fallbacks.push(conversion(
                         table,
@@ -61,7 +63,7 @@ pub(crate) fn alter_columns(script: &mut Script, table: &AlteredTable<'_>) -> Re
 /// Fails if a renamed enum value would not reach a column, because it has another type on the target.
 fn require_enum_columns(table: &AlteredTable<'_>) -> Result<()> {
     let labels = table.change.renamed_labels.iter();
-    for column in labels.filter_map(|it| table.existing.column(&it.column)) {
+    for column in labels.filter_map(|label| table.existing.column(&label.column)) {
         let element = column.r#type.trim_end_matches("[]");
         if !table.change.is_synced && table.planned_object("type", element).is_none() {
             let reason = format!("column {} has another type on the target", column.name);
@@ -176,7 +178,7 @@ fn placeholder(
     let plan = &table.change.after;
     if plan.form != CellForm::Native
         || plan.change_key().contains(&column.name)
-        || table.descendants.iter().any(|it| !it.is_synced)
+        || table.descendants.iter().any(|child| !child.is_synced)
     {
         return None;
     }
@@ -284,7 +286,7 @@ fn add_column(script: &mut Script, table: &AlteredTable<'_>, column: &Column) ->
     let identity = table
         .after
         .sequence(column)
-        .and_then(|it| it.identity_clause());
+        .and_then(|sequence| sequence.identity_clause());
     if let Some(generated) = &column.generated {
         let kind = if generated.stored {
             "STORED"
@@ -335,11 +337,13 @@ fn not_null_clause(table: &AlteredTable<'_>, column: &Column, subject: &str) -> 
 
 fn set_nullability(script: &mut Script, table: &AlteredTable<'_>, column: &Column) {
     let (name, existing) = (ident(&column.name), table.existing_column(column));
-    let not_null = existing.map_or(!inherits_added_column(table, column), |it| it.not_null);
+    let not_null = existing.map_or(!inherits_added_column(table, column), |found| {
+        found.not_null
+    });
     let mut inherited = table
         .ancestors
         .iter()
-        .filter_map(|it| it.after.target.column(&column.name));
+        .filter_map(|ancestor| ancestor.after.target.column(&column.name));
     let is_due = table.change.changes(TableChange::SetNotNull, &column.name)
         || (existing.is_none() && !column.nullable);
     if table.change.changes(TableChange::DropNotNull, &column.name) {
@@ -348,14 +352,15 @@ fn set_nullability(script: &mut Script, table: &AlteredTable<'_>, column: &Colum
             table,
             &format!("ALTER COLUMN {name} DROP NOT NULL"),
         );
-    } else if is_due && !not_null && inherited.all(|it| it.nullable) {
+    } else if is_due && !not_null && inherited.all(|column| column.nullable) {
         let action = if table.version.has(Feature::NamedNotNull) {
             format!("ADD{}", not_null_clause(table, column, &format!(" {name}")))
         } else {
             format!("ALTER COLUMN {name} SET NOT NULL")
         };
         script.alter(Phase::Attributes, table, &action);
-    } else if let Some(found) = existing.filter(|it| !it.is_inherited && table.after.is_native())
+    } else if let Some(found) =
+        existing.filter(|found| !found.is_inherited && table.after.is_native())
         && let Some(from) = &found.not_null_name
         && *from == table.before.not_null_name(&found.name)
     {

@@ -33,10 +33,10 @@ struct DependentRow {
 
 /// Returns the query for the dependents, each after the views that it uses.
 fn dependents_query(columns: &[ChangedColumn]) -> String {
-    let row = |it: &ChangedColumn| {
+    let row = |column: &ChangedColumn| {
         format!(
             "({}, {}::oid, {}, {})",
-            it.table, it.oid, it.number, it.is_dropped
+            column.table, column.oid, column.number, column.is_dropped
         )
     };
     format!(
@@ -121,8 +121,8 @@ pub(super) async fn drop_dependents(
         let key = (row.kind.as_ref(), row.name.as_ref());
         let object = existing
             .iter()
-            .map(|it| &it.object)
-            .find(|it| (Some(&it.kind), Some(&it.name)) == key);
+            .map(|found| &found.object)
+            .find(|object| (Some(&object.kind), Some(&object.name)) == key);
         // A restored materialized view would lack its rows.
         let has_rows = row.kind.as_deref() == Some("materialized view");
         let Some(object) = object.filter(|object| !has_rows || is_recreated(alteration, object))

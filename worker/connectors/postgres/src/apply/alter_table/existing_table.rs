@@ -70,7 +70,7 @@ impl ExistingTable {
     pub(crate) fn has_constraint(&self, name: &str, kinds: &str) -> bool {
         self.constraints
             .iter()
-            .any(|it| it.name == name && kinds.contains(it.kind))
+            .any(|constraint| constraint.name == name && kinds.contains(constraint.kind))
     }
 }
 

@@ -208,7 +208,7 @@ fn build_script(
     let mut tables = Vec::new();
     for (position, change) in alteration.tables.iter().enumerate() {
         let existing = &existing[&names.current[position]];
-        let columns = Vec::from_iter(existing.columns.iter().map(|it| it.name.as_str()));
+        let columns = Vec::from_iter(existing.columns.iter().map(|column| column.name.as_str()));
         tables.push(AlteredTable {
             position,
             change,
@@ -273,10 +273,10 @@ fn push_rename(
 
 /// Records which tables inherit changes from which others, and sorts parents first.
 fn link_hierarchy(tables: &mut [AlteredTable<'_>]) {
-    let by_name = BTreeMap::from_iter(tables.iter().map(|it| {
+    let by_name = BTreeMap::from_iter(tables.iter().map(|table| {
         (
-            it.existing.name.clone(),
-            (it.position, it.after.table_option("TABLE")),
+            table.existing.name.clone(),
+            (table.position, table.after.table_option("TABLE")),
         )
     }));
     let mut kept_parents: Vec<Vec<usize>> = vec![Vec::new(); tables.len()];

@@ -63,8 +63,13 @@ fn referenced_objects(alteration: &SchemaAlteration) -> Vec<&SchemaObject> {
                 || table.changes(TableChange::AutoIncrement, &column.name)
             {
                 texts.extend(column.collation.clone());
-                texts.extend(column.generated.as_ref().map(|it| it.expression.clone()));
-                texts.extend(native.sequence(column).map(|it| it.name));
+                texts.extend(
+                    column
+                        .generated
+                        .as_ref()
+                        .map(|generated| generated.expression.clone()),
+                );
+                texts.extend(native.sequence(column).map(|sequence| sequence.name));
                 if let Some(ColumnDefault::Expression(default)) = &column.default {
                     texts.push(default.clone());
                 }
@@ -76,7 +81,7 @@ fn referenced_objects(alteration: &SchemaAlteration) -> Vec<&SchemaObject> {
             .checks
             .iter()
             .chain(&table.after.source.checks)
-            .filter(|it| !before.checks.contains(it))
+            .filter(|check| !before.checks.contains(check))
         {
             collect_names(&check.expression, &mut names);
         }
@@ -87,9 +92,9 @@ fn referenced_objects(alteration: &SchemaAlteration) -> Vec<&SchemaObject> {
         for (position, object) in objects.iter().enumerate() {
             let mut parts = SYNTAX
                 .tokens(&object.name)
-                .take_while(|it| !it.is_symbol('('));
+                .take_while(|token| !token.is_symbol('('));
             if KINDS.contains(&object.kind.as_str())
-                && parts.all(|it| names.contains(&it.value()))
+                && parts.all(|token| names.contains(&token.value()))
                 && found.insert(position)
             {
                 collect_names(
@@ -141,11 +146,12 @@ fn translated_enum_statements(alteration: &SchemaAlteration) -> Vec<String> {
             for (at, value) in values
                 .iter()
                 .enumerate()
-                .filter(|(_, it)| !known.contains(*it))
+                .filter(|(_, label)| !known.contains(*label))
             {
-                let next = values[at..].iter().find(|it| known.contains(*it));
-                let place =
-                    next.map_or(String::new(), |it| format!(" BEFORE {}", quote_literal(it)));
+                let next = values[at..].iter().find(|label| known.contains(*label));
+                let place = next.map_or(String::new(), |label| {
+                    format!(" BEFORE {}", quote_literal(label))
+                });
                 statements.push(format!(
                     "ALTER TYPE {name} ADD VALUE IF NOT EXISTS {}{place}",
                     quote_literal(value)
@@ -174,11 +180,13 @@ impl<'a> RequiredObjects<'a> {
         let mut required = Self::default();
         // The names of an extension's types and functions are unknown.
         required.missing.extend(&alteration.objects);
-        required.missing.retain(|it| it.kind == "extension");
+        required.missing.retain(|object| object.kind == "extension");
         if !required.missing.is_empty() {
             let sql = "SELECT extname::text FROM pg_catalog.pg_extension";
             let installed = query_first_column(session, sql).await?;
-            required.missing.retain(|it| !installed.contains(&it.name));
+            required
+                .missing
+                .retain(|object| !installed.contains(&object.name));
         }
         let referenced = referenced_objects(alteration);
         if referenced.is_empty() {
@@ -193,9 +201,7 @@ impl<'a> RequiredObjects<'a> {
             let former = former_type(alteration, &object.name);
             let Some(found) = existing.get(&object_key(object)) else {
                 let renamed = required.rename_type(alteration, object, &existing);
-                if renamed.is_none() {
-                    required.missing.push(object);
-                }
+                required.missing.extend(renamed.is_none().then_some(object));
                 continue;
             };
             let (Some(old), Some(new)) = (found.first(), object.statements.first()) else {
@@ -246,19 +252,19 @@ impl<'a> RequiredObjects<'a> {
     ) -> Result<()> {
         for label in &table.renamed_labels {
             let column = table.before.target.column(&label.column);
-            let name = column.map_or("", |it| it.native_type.trim_end_matches("[]"));
+            let name = column.map_or("", |column| column.native_type.trim_end_matches("[]"));
             let found = existing.get_mut(&("type".to_owned(), name.to_owned()));
             // An earlier attempt may have renamed the type as well.
-            let Some(definition) = found.and_then(|it| it.first_mut()) else {
+            let Some(definition) = found.and_then(|statements| statements.first_mut()) else {
                 continue;
             };
             let [from, to] =
-                [&label.from, &label.to].map(|it| quote_literal(it).trim_start().to_owned());
+                [&label.from, &label.to].map(|label| quote_literal(label).trim_start().to_owned());
             let ranges = [&from, &to].map(|literal| {
                 let token = SYNTAX
                     .tokens(definition.as_str())
-                    .find(|it| it.text == literal.as_str());
-                token.map(|it| it.start..it.end())
+                    .find(|token| token.text == literal.as_str());
+                token.map(|token| token.start..token.end())
             });
             match ranges {
                 [Some(range), None] => {

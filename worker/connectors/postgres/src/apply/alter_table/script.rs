@@ -138,7 +138,7 @@ impl AlteredTable<'_> {
         let old = self.change.old_column(&column.name);
         let is_serial = old.and_then(serial_default).is_some() && serial_default(column).is_some();
         let existing = self.existing_column(column);
-        is_serial && !self.after.is_native() && existing.is_some_and(|it| it.is_identity)
+        is_serial && !self.after.is_native() && existing.is_some_and(|found| found.is_identity)
     }
 
     /// Returns whether the statement of an ancestor makes this change.

@@ -13,8 +13,8 @@ use crate::ddl::sql_builder::object_script;
 /// Returns whether the source still has the sequence that a serial column owned.
 fn is_still_planned(table: &AlteredTable<'_>, old: Option<&Column>) -> bool {
     let sequence = old.and_then(|old| table.before.sequence(old));
-    sequence.is_some_and(|it| {
-        it.identity.is_none() && table.planned_object("sequence", &it.name).is_some()
+    sequence.is_some_and(|sequence| {
+        sequence.identity.is_none() && table.planned_object("sequence", &sequence.name).is_some()
     })
 }
 
@@ -75,8 +75,9 @@ pub(crate) fn alter_sequence(script: &mut Script, table: &AlteredTable<'_>, colu
             // A serial sequence can take the identity's name only now.
             let namesake = planned
                 .as_ref()
-                .filter(|it| it.unqualified_name() == *current);
-            if let Some(object) = namesake.and_then(|it| table.planned_object("sequence", &it.name))
+                .filter(|sequence| sequence.unqualified_name() == *current);
+            if let Some(object) =
+                namesake.and_then(|sequence| table.planned_object("sequence", &sequence.name))
             {
                 script.kept_sequences.push(object.name.clone());
                 script.push(Phase::DropColumns, object_script(object));
@@ -154,7 +155,7 @@ fn redefine(
     } else {
         let create = table
             .planned_object("sequence", &sequence.name)
-            .and_then(|it| it.statements.first());
+            .and_then(|object| object.statements.first());
         create
             .and_then(|create| SYNTAX.split(create, "SEQUENCE ").pop())
             .map(str::to_owned)

@@ -22,7 +22,7 @@ pub(crate) fn alter_table(script: &mut Script, table: &AlteredTable<'_>) -> Resu
         .target
         .columns
         .iter()
-        .map(|it| change.backfill(&it.name).is_some());
+        .map(|column| change.backfill(&column.name).is_some());
     let keeps_order = is_new.is_sorted() && !change.has(&TableChange::ColumnOrder);
     if !keeps_order && table.after.is_native() {
         return Err(change.unsupported("PostgreSQL cannot reorder columns"));
@@ -77,7 +77,11 @@ fn alter_indexes(script: &mut Script, table: &AlteredTable<'_>) {
     for (from, to) in renamed {
         script.rename_relation(table, from, to);
     }
-    let key = table.existing.constraints.iter().find(|it| it.kind == 'p');
+    let key = table
+        .existing
+        .constraints
+        .iter()
+        .find(|constraint| constraint.kind == 'p');
     if !table.change.has(&TableChange::PrimaryKey) {
         // A later table with the old name would get the same generated name for its key.
         let [from, to] = [&table.change.before, &table.change.after]
@@ -251,12 +255,13 @@ fn alter_options(script: &mut Script, table: &AlteredTable<'_>) {
         ),
         (&["OF"][..], "OF", "NOT OF"),
     ] {
-        let [old, new] = [before, after].map(|it| it.clause(keywords)?.first().copied());
+        let [old, new] =
+            [before, after].map(|definition| definition.clause(keywords)?.first().copied());
         if old != new {
             actions.push(new.map_or(initial.to_owned(), |value| format!("{action} {value}")));
         }
     }
-    match [before, after].map(|it| it.table_option("UNLOGGED")) {
+    match [before, after].map(|definition| definition.table_option("UNLOGGED")) {
         [None, Some(_)] => actions.push("SET UNLOGGED".to_owned()),
         [Some(_), None] => actions.push("SET LOGGED".to_owned()),
         _ => {}
@@ -264,7 +269,7 @@ fn alter_options(script: &mut Script, table: &AlteredTable<'_>) {
     for action in actions {
         script.alter_only(Phase::AddConstraints, table, &action);
     }
-    let [old, new] = [before, after].map(|it| it.clause(&["ALTER", "INDEX"]));
+    let [old, new] = [before, after].map(|definition| definition.clause(&["ALTER", "INDEX"]));
     if let Some([key, ..]) = new.or(old) {
         let [old, new] = [old, new].map(|words| words?.last().copied());
         for action in option_actions(old, new) {

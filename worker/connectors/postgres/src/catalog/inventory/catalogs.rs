@@ -244,8 +244,15 @@ pub(super) fn names() -> impl Iterator<Item = &'static str> {
 
 /// Returns the kind of a listed object, or `None` if its code is unknown.
 pub(super) fn kind(catalog: &str, code: &str) -> Option<&'static str> {
-    match MIXED.iter().find(|it| it.catalog == catalog) {
-        Some(listing) => listing.kinds.iter().find(|it| it.0 == code).map(|it| it.1),
-        None => UNIFORM.iter().find(|it| it.0 == catalog).map(|it| it.1),
+    match MIXED.iter().find(|listing| listing.catalog == catalog) {
+        Some(listing) => listing
+            .kinds
+            .iter()
+            .find(|kind| kind.0 == code)
+            .map(|kind| kind.1),
+        None => UNIFORM
+            .iter()
+            .find(|listing| listing.0 == catalog)
+            .map(|listing| listing.1),
     }
 }

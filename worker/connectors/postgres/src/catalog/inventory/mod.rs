@@ -46,8 +46,9 @@ pub(crate) async fn enumerate(host: &PgEndpoint, spec: &JobSpec) -> Result<Vec<C
 fn classify(row: TextRow, spec: &JobSpec) -> Option<CatalogEntry> {
     let [origin, code, name, table] = <[Option<String>; 4]>::try_from(row).ok()?;
     let (origin, code, name) = (origin?, code?, name?);
-    let kind = catalogs::kind(&origin, &code)
-        .or(queries::OBJECT_KINDS.into_iter().find(|it| *it == origin));
+    let kind = catalogs::kind(&origin, &code).or(queries::OBJECT_KINDS
+        .into_iter()
+        .find(|kind| *kind == origin));
     Some(match kind {
         Some("table") => CatalogEntry::object("table", table?, None),
         Some(kind @ ("index" | "primary key" | "foreign key" | "check constraint")) => {

@@ -41,7 +41,7 @@ pub(crate) async fn omit_internals(
 ) -> Result<()> {
     if !objects
         .iter()
-        .any(|it| it.object.kind == "extension" && it.object.name == "timescaledb")
+        .any(|object| object.object.kind == "extension" && object.object.name == "timescaledb")
     {
         return Ok(());
     }
@@ -56,10 +56,11 @@ pub(crate) async fn omit_internals(
         .collect();
     let rows: Vec<OmissionRow> = query_as(session, OMISSIONS_QUERY).await?;
     internal.extend(rows.iter().filter_map(|row| row.view));
-    objects.retain(|it| {
-        !it.relation
+    objects.retain(|object| {
+        !object
+            .relation
             .iter()
-            .chain(&it.view_oid)
+            .chain(&object.view_oid)
             .any(|oid| internal.contains(oid))
     });
     excluded.extend(internal);

@@ -184,8 +184,11 @@ async fn mark_hypertables(session: &mut PgSession, tables: &mut [CatalogTable]) 
 fn mark_unpublishable_tables(relations: &[RelationRow], tables: &mut [CatalogTable]) {
     let mut marked: BTreeSet<u32> = BTreeSet::new();
     for (relation, CatalogTable { table, .. }) in relations.iter().zip(tables).rev() {
-        let mut generated = table.columns.iter().filter_map(|it| it.generated.as_ref());
-        let has_virtual = generated.any(|it| !it.stored);
+        let mut generated = table
+            .columns
+            .iter()
+            .filter_map(|column| column.generated.as_ref());
+        let has_virtual = generated.any(|generation| !generation.stored);
         let has_identity =
             relation.identity == "i" || (relation.identity == "d" && !table.primary_key.is_empty());
         if marked.contains(&relation.oid) || (has_virtual && !has_identity && !relation.root) {

@@ -61,13 +61,15 @@ pub(crate) fn attribute(
     let defining = rows.iter().filter(|(row, _)| row.catalog != Catalog::Class);
     let base = tables
         .iter()
-        .filter_map(|it| Some((it.1.table_id? as u32, it)));
+        .filter_map(|table| Some((table.1.table_id? as u32, table)));
     let mut attribution = Attribution {
         catalog,
         history,
         base: base.collect(),
         renamed: BTreeMap::new(),
-        defining: defining.flat_map(|(_, it)| it.commits.clone()).collect(),
+        defining: defining
+            .flat_map(|(_, written)| written.commits.clone())
+            .collect(),
         end,
         lifetimes: history
             .deleted
@@ -140,19 +142,24 @@ impl Attribution<'_> {
     /// Returns whether a commit wrote `pg_class` for the sake of an option or a privilege.
     fn sets_options(&self, lsn: u64) -> bool {
         let commit = &self.history.commits[&lsn];
-        !commit.drops_files && commit.catalogs.iter().all(|it| *it == Catalog::Class)
+        !commit.drops_files
+            && commit
+                .catalogs
+                .iter()
+                .all(|catalog| *catalog == Catalog::Class)
     }
 
     fn add_renames(&mut self, rows: &[(&CatalogRow, &RowHistory)]) {
         let classes = rows.iter().filter(|(row, _)| row.role == RowRole::Options);
-        let first_names =
-            BTreeMap::from_iter(classes.filter(|(_, it)| it.is_new).map(|(row, it)| {
-                let name = it.relation.as_ref().map(|new| self.full_name(new));
+        let first_names = BTreeMap::from_iter(classes.filter(|(_, written)| written.is_new).map(
+            |(row, written)| {
+                let name = written.relation.as_ref().map(|new| self.full_name(new));
                 (
                     row.relation,
                     name.unwrap_or(format!("oid_{}", row.relation)),
                 )
-            }));
+            },
+        ));
         for (row, written) in rows.iter().filter(|(row, _)| row.role == RowRole::Name) {
             let (oid, updates) = (
                 row.relation,
@@ -161,7 +168,11 @@ impl Attribution<'_> {
             let (Some(&first), Some(&last)) = (updates.first(), updates.last()) else {
                 continue;
             };
-            let old = self.base.get(&oid).map(|it| it.0).or(first_names.get(&oid));
+            let old = self
+                .base
+                .get(&oid)
+                .map(|table| table.0)
+                .or(first_names.get(&oid));
             let new = self.catalog.tables.get(&oid);
             if let Some(old) = old
                 .filter(|old| new.is_some_and(|new| new != *old))
@@ -189,7 +200,7 @@ impl Attribution<'_> {
             .base
             .get(&oid)
             .into_iter()
-            .flat_map(|it| &it.1.column_ids);
+            .flat_map(|table| &table.1.column_ids);
         let old_names = ids
             .filter(|(_, id)| **id == row.number)
             .map(|(name, _)| name);
@@ -272,7 +283,7 @@ impl Attribution<'_> {
                     .base
                     .get(oid)
                     .filter(|_| !self.catalog.tables.contains_key(oid));
-                let Some(subject) = missing.map(|it| DdlSubject::Table(it.0.clone())) else {
+                let Some(subject) = missing.map(|table| DdlSubject::Table(table.0.clone())) else {
                     continue;
                 };
                 let last = *dropped.entry(*oid).or_insert(lsn);
@@ -288,7 +299,8 @@ impl Attribution<'_> {
     /// A dropped table is listed under its first name, which another table may have taken before the
     /// drop. The name is then replaced at that time, and outlives the drop.
     fn resolve_reused_names(&mut self) {
-        let mut holders = BTreeMap::from_iter(self.base.values().map(|it| (it.0.clone(), 1u32)));
+        let mut holders =
+            BTreeMap::from_iter(self.base.values().map(|table| (table.0.clone(), 1u32)));
         for ((_, subject), parts) in &mut self.parts {
             let DdlSubject::Table(name) = subject else {
                 continue;
@@ -343,8 +355,8 @@ impl Attribution<'_> {
         let is_temporary =
             writer.creates_temporary && lives_with(Catalog::Class) && !dropper.drops_files;
         let is_transient = first < last && !is_dependent && !is_temporary;
-        let kinds = OBJECT_KINDS.iter().filter(|it| it.0 == catalog);
-        for (no, kind) in kinds.flat_map(|it| it.1).enumerate() {
+        let kinds = OBJECT_KINDS.iter().filter(|listing| listing.0 == catalog);
+        for (no, kind) in kinds.flat_map(|listing| listing.1).enumerate() {
             let subject = DdlSubject::Kind((*kind).to_owned());
             if !row.is_new {
                 self.add(last, subject.clone(), Part::Dropped);
@@ -364,7 +376,7 @@ impl Attribution<'_> {
         let [creator, dropper] = [first, last].map(|lsn| &self.history.commits[&lsn]);
         let has_row_type = [creator, dropper]
             .iter()
-            .all(|it| it.catalogs.contains(&Catalog::Type));
+            .all(|commit| commit.catalogs.contains(&Catalog::Type));
         let oid = creator
             .invalidated
             .intersection(&dropper.invalidated)

@@ -134,8 +134,11 @@ impl HistoryBuilder {
             (RM_HEAP2, 0x70) => self.add_write(xid, lsn, payload(record)?)?,
             // INSERT, DELETE, UPDATE and HOT_UPDATE
             (RM_HEAP, 0x00 | 0x10 | 0x20 | 0x40) => {
-                let last = self.uncommitted.get_mut(&xid).and_then(|it| it.last_mut());
-                if let Some(write) = last.filter(|it| !it.is_complete) {
+                let last = self
+                    .uncommitted
+                    .get_mut(&xid)
+                    .and_then(|writes| writes.last_mut());
+                if let Some(write) = last.filter(|write| !write.is_complete) {
                     write.is_complete = true;
                     if let (None, Some(((Catalog::Class, _, offset), _))) = (write.old, write.new) {
                         write.relation = parse_relation(record, offset, self.version);
@@ -194,7 +197,10 @@ impl HistoryBuilder {
     fn commit(&mut self, lsn: u64, mut commit: Commit, mut writes: Vec<RowWrite>) {
         writes.sort_by_key(|write| write.lsn);
         for write in writes {
-            commit.creates_temporary |= write.relation.as_ref().is_some_and(|it| it.is_temporary);
+            commit.creates_temporary |= write
+                .relation
+                .as_ref()
+                .is_some_and(|relation| relation.is_temporary);
             let mut row = match write.old {
                 Some(old) => self.live.remove(&old).unwrap_or_default(),
                 None => RowHistory {
@@ -265,7 +271,11 @@ fn parse_commit(xid: u32, info: u8, data: &[u8], version: u32) -> Option<(Vec<u3
     // Dropped statistics.
     array(0x100, if version < 18 { 12 } else { 16 })?;
     let messages = array(0x8, 16)?.chunks(16);
-    let mut xids = Vec::from_iter(subtransactions.chunks(4).filter_map(|it| u32_at(it, 0)));
+    let mut xids = Vec::from_iter(
+        subtransactions
+            .chunks(4)
+            .filter_map(|bytes| u32_at(bytes, 0)),
+    );
     xids.push(if flags & 0x10 == 0 {
         xid
     } else {
@@ -274,7 +284,7 @@ fn parse_commit(xid: u32, info: u8, data: &[u8], version: u32) -> Option<(Vec<u3
     let relations = messages.filter(|message| message[0] == RELATION_MESSAGE);
     let commit = Commit {
         at: unix_time(u64_at(data, 0)? as i64),
-        invalidated: relations.filter_map(|it| u32_at(it, 8)).collect(),
+        invalidated: relations.filter_map(|message| u32_at(message, 8)).collect(),
         drops_files: !files.is_empty(),
         ..Commit::default()
     };

@@ -80,7 +80,9 @@ impl CurrentCatalog {
             let is_listed = self.tables.contains_key(&row.relation)
                 || self.other_relations.contains_key(&row.relation);
             (is_listed || row.role == RowRole::Object)
-                && !snapshot.as_ref().is_some_and(|it| it.is_visible(row.xid))
+                && !snapshot
+                    .as_ref()
+                    .is_some_and(|snapshot| snapshot.is_visible(row.xid))
         }))
     }
 
@@ -114,8 +116,9 @@ impl CurrentCatalog {
                  pg_namespace n ON n.oid = c.relnamespace WHERE c.relkind IN ('r', 'p', 'm')"
             ),
         ]);
-        let by_oid =
-            |rows: Vec<NamedOid>| BTreeMap::from_iter(rows.into_iter().map(|it| (it.oid, it.name)));
+        let by_oid = |rows: Vec<NamedOid>| {
+            BTreeMap::from_iter(rows.into_iter().map(|row| (row.oid, row.name)))
+        };
         Ok(Self {
             rows: queries.next_as(session).await?,
             tables: by_oid(queries.next_as(session).await?),

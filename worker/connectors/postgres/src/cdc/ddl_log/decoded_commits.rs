@@ -96,7 +96,10 @@ impl DecodedCommits {
         if self.plain.len() + self.possible.len() > TRANSACTIONS_MAX {
             return Err(Error::permanent(Code::Internal, "too many transactions"));
         }
-        let requested = self.requested.get_mut(&xid).map(|it| it.replace(lsn));
+        let requested = self
+            .requested
+            .get_mut(&xid)
+            .map(|commit_lsn| commit_lsn.replace(lsn));
         if (self.start + 1..=self.end).contains(&lsn)
             && (requested.is_some() || self.plain.binary_search(&lsn).is_err())
         {
@@ -115,7 +118,7 @@ impl DecodedCommits {
             b'T' => self.truncating.extend([xid]),
             b'R' => self.runs.entry(oid).or_default().push((lsn, lsn)),
             b'I' | b'U' | b'D' => {
-                if let Some(run) = self.runs.get_mut(&oid).and_then(|it| it.last_mut()) {
+                if let Some(run) = self.runs.get_mut(&oid).and_then(|runs| runs.last_mut()) {
                     run.1 = lsn;
                 }
             }
@@ -229,8 +232,11 @@ impl DecodedCommits {
         let date = |row: &CatalogRow| self.requested[&row.xid].filter(|lsn| *lsn <= self.end);
         let undated = written.iter().filter(|row| date(row).is_none());
         let undated = BTreeSet::from_iter(undated.map(|row| row.relation));
-        for row in written.iter().filter(|it| !undated.contains(&it.relation)) {
-            if let Some((&lsn, &at)) = date(row).and_then(|it| self.possible.get_key_value(&it)) {
+        for row in written
+            .iter()
+            .filter(|row| !undated.contains(&row.relation))
+        {
+            if let Some((&lsn, &at)) = date(row).and_then(|lsn| self.possible.get_key_value(&lsn)) {
                 let commit = history.commits.entry(lsn).or_default();
                 (commit.at, commit.drops_files) = (at, self.truncating.contains(&row.xid));
                 commit.catalogs.insert(row.catalog);
@@ -249,8 +255,9 @@ impl DecodedCommits {
     fn object_marks(&self, commits: &[DdlCommit], first: u64, last: u64) -> Vec<DdlCommit> {
         let changed = commits
             .iter()
-            .filter(|it| matches!(it.subject, DdlSubject::Object(_)));
-        let mut marks = Vec::from_iter(changed.map(|it| (first, it.subject.clone(), Part::Other)));
+            .filter(|commit| matches!(commit.subject, DdlSubject::Object(_)));
+        let mut marks =
+            Vec::from_iter(changed.map(|commit| (first, commit.subject.clone(), Part::Other)));
         if self.may_have_drops || self.requested.values().any(Option::is_none) {
             let subject = DdlSubject::Kind("table, key or other object".to_owned());
             marks.extend([first, last].map(|lsn| (lsn, subject.clone(), Part::Overwritten(0))));
@@ -258,13 +265,17 @@ impl DecodedCommits {
         for kind in OBJECT_KINDS
             .iter()
             .filter(|_| self.may_have_drops)
-            .flat_map(|it| it.1)
+            .flat_map(|listing| listing.1)
         {
             marks.extend(
                 [first, last].map(|lsn| (lsn, DdlSubject::Kind((*kind).to_owned()), Part::Dropped)),
             );
         }
-        Vec::from_iter(marks.into_iter().map(|it| self.mark(it.0, it.1, it.2)))
+        Vec::from_iter(
+            marks
+                .into_iter()
+                .map(|mark| self.mark(mark.0, mark.1, mark.2)),
+        )
     }
 
     fn mark(&self, lsn: u64, subject: DdlSubject, part: Part) -> DdlCommit {
@@ -287,15 +298,15 @@ impl DecodedCommits {
         };
         let last = possible.next_back().unwrap_or(first);
         let (mut marks, period) = (Vec::<(u64, String, Part)>::new(), Part::Overwritten(0));
-        let definite = commits.iter().filter(|it| {
-            !writes.commits[&it.position.order.1].drops_files
-                || it.parts.iter().any(|part| *part != Part::Incidental)
+        let definite = commits.iter().filter(|commit| {
+            !writes.commits[&commit.position.order.1].drops_files
+                || commit.parts.iter().any(|part| *part != Part::Incidental)
         });
         let last_changes = BTreeMap::from_iter(
-            definite.map(|it| (it.subject.name().to_owned(), it.position.order.1)),
+            definite.map(|commit| (commit.subject.name().to_owned(), commit.position.order.1)),
         );
         for (name, history) in tables {
-            let Some(oid) = history.table_id.map(|it| it as u32) else {
+            let Some(oid) = history.table_id.map(|id| id as u32) else {
                 continue;
             };
             let current = catalog.tables.get(&oid);

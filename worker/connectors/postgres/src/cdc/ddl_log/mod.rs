@@ -177,6 +177,8 @@ pub(crate) async fn find_logged_new_tables(
     );
     let mut session = open_catalog_session(host).await?;
     let mut found: Vec<Partition> = query_as(&mut session, &sql).await?;
-    found.retain(|it| !snapshot.is_visible(it.created) && snapshot.is_visible(it.published));
-    Ok(found.iter().map(|it| it.oid).collect())
+    found.retain(|partition| {
+        !snapshot.is_visible(partition.created) && snapshot.is_visible(partition.published)
+    });
+    Ok(found.iter().map(|partition| partition.oid).collect())
 }

@@ -254,7 +254,10 @@ impl TupleDecoder {
     }
 
     fn push_value(&self, field: &DecodedColumn, text: &[u8], rows: &mut RowBatch) -> Result<()> {
-        let relabeled = field.labels.as_ref().map(|it| it.project(text, self.xid));
+        let relabeled = field
+            .labels
+            .as_ref()
+            .map(|labels| labels.project(text, self.xid));
         let text = relabeled.as_deref().unwrap_or(text);
         let text = &field
             .tuple_index

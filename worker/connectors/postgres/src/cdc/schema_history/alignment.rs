@@ -33,14 +33,16 @@ impl LayoutBounds<'_> {
     /// table cannot have had these columns.
     pub(crate) fn align(&self, logged: &[LoggedColumn<'_>]) -> Option<Vec<Vec<ColumnId>>> {
         let attributes = &self.after.attributes;
-        let settled = attributes.iter().rposition(|it| self.is_final(it));
+        let settled = attributes
+            .iter()
+            .rposition(|attribute| self.is_final(attribute));
         let existing = (settled.map_or(0, |at| at + 1))
             .max(self.before.attributes.len())
             .max(self.assigned as usize);
         let fits = |at: usize, column: usize| {
             logged
                 .get(column)
-                .is_some_and(|it| self.fits(&attributes[at], it))
+                .is_some_and(|column| self.fits(&attributes[at], column))
         };
         // Whether the attributes from one index on can account for the columns from another on.
         let mut completes = vec![vec![false; logged.len() + 1]; attributes.len() + 1];

@@ -36,7 +36,7 @@ fn is_label_reused(versions: &TableVersions, now: &TableVersion) -> bool {
     let known = versions.earlier.iter().chain([&versions.planned]);
     known
         .flat_map(|before| renamed_values(before, now))
-        .any(|(old, _)| changed_values(&versions.planned, now).any(|it| it == old))
+        .any(|(old, _)| changed_values(&versions.planned, now).any(|changed| changed == old))
 }
 
 /// The enum values that were renamed after a table's planned version.
@@ -53,10 +53,10 @@ impl LabelChanges {
         let is_reused = is_label_reused(versions, now);
         let mut is_ambiguous = is_reused;
         for (old, new) in renamed_values(before, now).filter(|_| !is_reused) {
-            let has_type = |it: &&Attribute| old.types.contains(&it.type_oid);
+            let has_type = |column: &&Attribute| old.types.contains(&column.type_oid);
             let columns = Vec::from_iter(before.columns().filter(has_type));
             // Another changed value of the type may have had either label in between.
-            let changed = changed_values(before, now).filter(|it| it.types == old.types);
+            let changed = changed_values(before, now).filter(|other| other.types == old.types);
             is_ambiguous |= columns.is_empty() || changed.count() > 1;
             for column in columns {
                 renamed.push(RenamedLabel::new(&column.name, &old.label, &new.label));
@@ -86,11 +86,13 @@ impl LabelProjection {
         let planned = &versions.planned;
         let (mut labels, mut is_array) = (BTreeMap::new(), false);
         let earlier = versions.earlier.iter();
-        for (old, new) in earlier.flat_map(|it| renamed_values(it, planned)) {
+        for (old, new) in earlier.flat_map(|version| renamed_values(version, planned)) {
             let type_oid = planned.column_named(name)?.type_oid;
-            if old.types.contains(&type_oid) && planned.enum_values.values().all(|it| it != old) {
+            if old.types.contains(&type_oid)
+                && planned.enum_values.values().all(|value| value != old)
+            {
                 is_array = type_oid == old.types[1];
-                let [from, to] = [old, new].map(|it| label_text(&it.label, is_array));
+                let [from, to] = [old, new].map(|value| label_text(&value.label, is_array));
                 labels.insert(from, to);
             }
         }

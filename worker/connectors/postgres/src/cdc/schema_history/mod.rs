@@ -102,22 +102,30 @@ pub(super) struct TableVersion {
 
 impl TableVersion {
     pub(super) fn columns(&self) -> impl Iterator<Item = &Attribute> {
-        self.attributes.iter().filter(|it| !it.is_dropped)
+        self.attributes
+            .iter()
+            .filter(|attribute| !attribute.is_dropped)
     }
 
     pub(super) fn column(&self, number: ColumnId) -> Option<&Attribute> {
         let attribute = self.attributes.get((number as usize).checked_sub(1)?);
-        attribute.filter(|it| !it.is_dropped)
+        attribute.filter(|attribute| !attribute.is_dropped)
     }
 
     pub(crate) fn column_named(&self, name: &str) -> Option<&Attribute> {
-        self.columns().find(|it| it.name == name)
+        self.columns().find(|column| column.name == name)
     }
 
     /// Returns whether `table` has this version's name, column names and types.
     pub(super) fn describes(&self, table: &TableSchema) -> bool {
-        let columns = table.columns.iter().map(|it| (&it.name, &it.native_type));
-        self.name == table.name && columns.eq(self.columns().map(|it| (&it.name, &it.type_name)))
+        let columns = table
+            .columns
+            .iter()
+            .map(|column| (&column.name, &column.native_type));
+        self.name == table.name
+            && columns.eq(self
+                .columns()
+                .map(|column| (&column.name, &column.type_name)))
     }
 
     /// Returns whether one of the column names belongs to another column in `later`.
@@ -131,7 +139,10 @@ impl TableVersion {
     /// Returns whether rows with this version's column names may have a new column of `later` in place
     /// of their last one.
     pub(crate) fn has_last_column_replaced_in(&self, later: &TableVersion) -> bool {
-        let last = self.attributes.iter().rfind(|it| !it.is_dropped);
+        let last = self
+            .attributes
+            .iter()
+            .rfind(|attribute| !attribute.is_dropped);
         last.is_some_and(|old| {
             later.column(old.number).is_none()
                 && later.columns().any(|new| {
@@ -170,7 +181,7 @@ impl TableVersion {
         }
         let existing = attributes
             .iter()
-            .position(|it| it.is_dropped && it.xmin == 0);
+            .position(|attribute| attribute.is_dropped && attribute.xmin == 0);
         attributes.truncate(existing.unwrap_or(attributes.len()));
         planned.next().is_none().then(|| TableVersion {
             attributes,
@@ -216,9 +227,12 @@ impl TableVersions {
     pub(super) fn push(&mut self, version: TableVersion, lsn: u64) {
         self.earlier
             .push(std::mem::replace(&mut self.planned, version));
-        let passed = self.earlier.iter().rposition(|it| it.lsn <= lsn);
+        let passed = self.earlier.iter().rposition(|version| version.lsn <= lsn);
         self.earlier.drain(..passed.unwrap_or(0));
-        let oldest = self.earlier.first().map_or(0, |it| it.attributes.len());
+        let oldest = self
+            .earlier
+            .first()
+            .map_or(0, |version| version.attributes.len());
         self.backfills.retain(|number, _| *number as usize > oldest);
     }
 

@@ -139,10 +139,13 @@ impl SchemaPoller {
             reports_metadata: request
                 .choice
                 .as_ref()
-                .is_some_and(|it| it.drift == DriftMode::Apply),
+                .is_some_and(|choice| choice.drift == DriftMode::Apply),
             ..SchemaPoller::new(host, publication, &request.after)
         };
-        let suspended = request.since.iter().filter(|it| *it.1 == SKIP_ALL_CHANGES);
+        let suspended = request
+            .since
+            .iter()
+            .filter(|skip| *skip.1 == SKIP_ALL_CHANGES);
         Ok(poller.skip(suspended.map(|(no, _)| *no)))
     }
 
@@ -190,9 +193,11 @@ impl SchemaPoller {
         pending.changes.retain(|change| {
             let xid = self.truncated_by.get(&change.no).copied();
             let mut rewrites = change.rewrites.iter();
-            !change.only_lost_rows || xid.is_none() || rewrites.any(|it| it.1.map(u64::from) != xid)
+            !change.only_lost_rows
+                || xid.is_none()
+                || rewrites.any(|rewrite| rewrite.1.map(u64::from) != xid)
         });
-        if let Some(pending) = self.pending.take_if(|it| it.changes.is_empty()) {
+        if let Some(pending) = self.pending.take_if(|pending| pending.changes.is_empty()) {
             self.state = pending.state;
         }
     }
@@ -219,7 +224,7 @@ impl SchemaPoller {
         let mut rows = Vec::new();
         for (no, plan) in (0u32..).map(TableNo).zip(plans) {
             if !self.suspended.contains(&no) {
-                let known = self.versions.get(&no).map(|it| &it.planned);
+                let known = self.versions.get(&no).map(|versions| &versions.planned);
                 rows.push(query::planned_row(
                     &self.host,
                     no,
@@ -311,11 +316,12 @@ impl SchemaPoller {
             || (!server.has(Feature::PublishedPartitionedTables)
                 && plans.iter().any(includes_partitions));
         // An event has one effect for all its tables, so metadata changes wait for their own.
-        if !self.reports_metadata || detected.iter().any(|it| it.change().is_some()) {
+        if !self.reports_metadata || detected.iter().any(|table| table.change().is_some()) {
             known.metadata_hash = self.state.metadata_hash;
         }
         let is_unreported = known.metadata_hash != self.state.metadata_hash;
-        detected.retain(|it| it.change().is_some() || (is_unreported && it.has_new_metadata));
+        detected
+            .retain(|table| table.change().is_some() || (is_unreported && table.has_new_metadata));
         self.pending = None;
         if detected.is_empty() {
             self.state = known;
@@ -354,7 +360,7 @@ impl SchemaPoller {
     /// Returns the tables with an unreported change of their columns or rows.
     pub(crate) fn pending_changes(&self) -> impl Iterator<Item = &ExaminedTable> {
         let tables = self.pending.iter().flat_map(|found| &found.changes);
-        tables.filter(|it| it.change().is_some())
+        tables.filter(|table| table.change().is_some())
     }
 
     /// Returns whether a change that is still unreported may precede the transaction.
@@ -370,7 +376,10 @@ impl SchemaPoller {
         oid: u32,
         origin: &SourceTransaction,
     ) -> Result<()> {
-        let last = self.pending.as_ref().map_or(&self.state, |it| &it.state);
+        let last = self
+            .pending
+            .as_ref()
+            .map_or(&self.state, |pending| &pending.state);
         if position::snapshot_contains(origin, &last.snapshot)? {
             return Ok(());
         }

@@ -241,14 +241,14 @@ pub(crate) fn planned_row(
     let columns: Vec<String> = key.iter().map(|name| quote_literal(name)).collect();
     let identity = known.map_or("NULL, NULL, '{}', NULL".to_owned(), |known| {
         let numbers = key.iter().filter_map(|name| known.column_named(name));
-        let numbers = Vec::from_iter(numbers.map(|it| it.number.to_string())).join(",");
+        let numbers = Vec::from_iter(numbers.map(|column| column.number.to_string())).join(",");
         let files = Vec::from_iter(known.files.iter().map(u32::to_string)).join(",");
         format!(
             "{}, '{{{numbers}}}', '{{{files}}}', {}",
             known.oid, known.definition_hash
         )
     });
-    let since = match known.filter(|it| is_later_snapshot(&it.snapshot, snapshot)) {
+    let since = match known.filter(|version| is_later_snapshot(&version.snapshot, snapshot)) {
         Some(known) => format!(
             "{}, {}",
             snapshot_age_sql(&known.snapshot),

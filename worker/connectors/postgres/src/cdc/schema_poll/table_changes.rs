@@ -133,18 +133,19 @@ impl ExaminedTable {
     }
 
     pub(crate) fn effect(&self) -> DdlEffect {
-        self.change().map_or(DdlEffect::Beside, |it| it.0)
+        self.change().map_or(DdlEffect::Beside, |change| change.0)
     }
 
     pub(crate) fn statement(&self) -> String {
-        let change = self.change().map(|it| it.1.as_str());
+        let change = self.change().map(|change| change.1.as_str());
         change
             .unwrap_or("the table's definition was altered")
             .to_owned()
     }
 
     pub(crate) fn reason(&self) -> &'static str {
-        self.change().map_or("no row has changed", |it| it.2)
+        self.change()
+            .map_or("no row has changed", |change| change.2)
     }
 
     pub(crate) fn has_altered_columns(&self) -> bool {
@@ -160,7 +161,7 @@ impl ExaminedTable {
         self.row_change
             .as_ref()
             .or(unidentified)
-            .map(|it| it.1.clone())
+            .map(|change| change.1.clone())
     }
 }
 
@@ -181,10 +182,10 @@ impl SchemaPoller {
         state: &mut PolledCatalogState,
     ) -> Result<ExaminedTable> {
         let (no, plan) = (TableNo(seen.no), &plans[seen.no as usize]);
-        let stored = self.versions.get(&no).map(|it| &it.planned);
+        let stored = self.versions.get(&no).map(|versions| &versions.planned);
         let (since, mut partitions) = match stored {
-            Some(it) if !is_later_snapshot(&self.state.snapshot, &it.snapshot) => {
-                (&it.snapshot, it.partitions_hash.as_ref())
+            Some(version) if !is_later_snapshot(&self.state.snapshot, &version.snapshot) => {
+                (&version.snapshot, version.partitions_hash.as_ref())
             }
             _ => (&self.state.snapshot, self.state.partitions.get(&seen.no)),
         };
@@ -209,7 +210,7 @@ impl SchemaPoller {
             let snapshot = XidSnapshot::parse(&state.snapshot)?;
             let mut rows = now.attributes.iter();
             is_in_snapshot =
-                rows.all(|it| !altered.contains(&it.number) || snapshot.is_visible(it.xmin));
+                rows.all(|row| !altered.contains(&row.number) || snapshot.is_visible(row.xmin));
         }
         let labels = self.label_changes(&seen);
         let definition_change = detect_definition_change(plan, &seen, planned.as_ref())
@@ -286,7 +287,7 @@ fn detect_definition_change(
         });
     }
     let now = seen.version.as_ref()?;
-    if before.is_some_and(|it| (&it.schema, &it.name) != (&now.schema, &now.name)) {
+    if before.is_some_and(|old| (&old.schema, &old.name) != (&now.schema, &now.name)) {
         return rows(&format!(
             "the table was renamed to {}.{}",
             now.schema, now.name
@@ -299,14 +300,19 @@ fn detect_definition_change(
     let is_named = |name: &str| planned.iter().any(|(known, _)| *known == name);
     let columns = now
         .columns()
-        .filter(|it| !it.is_generated || is_named(&it.name));
-    let columns = Vec::from_iter(columns.map(|it| (&*it.name, &*it.type_name)));
-    let retained = Vec::from_iter(columns.iter().copied().filter(|it| planned.contains(it)));
+        .filter(|column| !column.is_generated || is_named(&column.name));
+    let columns = Vec::from_iter(columns.map(|column| (&*column.name, &*column.type_name)));
+    let retained = Vec::from_iter(
+        columns
+            .iter()
+            .copied()
+            .filter(|column| planned.contains(column)),
+    );
     let statement = describe_columns(columns.iter().copied());
     if retained != planned {
         return rows(&statement);
     }
-    if before.is_some_and(|it| it.has_name_reused_in(now)) {
+    if before.is_some_and(|old| old.has_name_reused_in(now)) {
         return rows("a column was dropped and added again");
     }
     (columns.len() > retained.len()).then_some((
@@ -327,7 +333,7 @@ fn detect_untraced_change(
     let is_missed = now.columns().any(|new| {
         let old = before
             .column(new.number)
-            .map(|it| (&it.name, it.type_oid, it.modifier));
+            .map(|column| (&column.name, column.type_oid, column.modifier));
         !altered.contains(&new.number) && old != Some((&new.name, new.type_oid, new.modifier))
     });
     if is_missed || (!has_history && before.has_name_reused_in(now)) {

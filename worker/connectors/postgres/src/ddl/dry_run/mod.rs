@@ -166,7 +166,7 @@ fn plan_steps(plan: &Plan, existing: &ExistingObjects, default_schema: &str) -> 
         }
     }
     // Any other key would lock a table that applications may be using.
-    let own = ParentSet::of(plan.tables.iter().map(|it| &it.target));
+    let own = ParentSet::of(plan.tables.iter().map(|table| &table.target));
     for table in &plan.tables {
         let statements = sql_builder::foreign_key_statements(table, same_engine, default_schema);
         let keys = table.target.foreign_keys.iter().zip(statements);

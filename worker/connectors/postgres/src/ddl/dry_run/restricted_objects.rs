@@ -36,7 +36,7 @@ pub(crate) async fn find_obstacles(
     };
     let schema = format!("CREATE SCHEMA IF NOT EXISTS {}", ident(&host.schema));
     let (mut steps, mut obstacles) = (vec![step(String::new(), schema)], BTreeMap::new());
-    for object in objects.iter().filter(|it| it.kind != "tablespace") {
+    for object in objects.iter().filter(|object| object.kind != "tablespace") {
         let script = sql_builder::object_script(object);
         match existing.get(&object_key(object)) {
             // There may be one for each table, which does not exist yet.
@@ -76,7 +76,9 @@ pub(crate) async fn find_obstacles(
     // An extension may have loaded a library into the session.
     ddl.session.run("ROLLBACK").await?;
     ddl.session.close();
-    let mappings = objects.iter().filter(|it| it.kind == "user mapping");
+    let mappings = objects
+        .iter()
+        .filter(|object| object.kind == "user mapping");
     let mappings = BTreeSet::from_iter(mappings.map(SchemaObject::title));
     for (step, failed) in left {
         // A mapping needs no table, so it lacks its server or role. `--grants` creates roles later.
@@ -91,19 +93,19 @@ async fn unusable_tablespaces(
     session: &mut PgSession,
     objects: &[SchemaObject],
 ) -> Result<Vec<(String, ObjectObstacle)>> {
-    let mut moves = Vec::from_iter(objects.iter().filter(|it| it.kind == "tablespace"));
+    let mut moves = Vec::from_iter(objects.iter().filter(|object| object.kind == "tablespace"));
     if !moves.is_empty() {
         let sql = "SELECT format('%I of ', spcname) FROM pg_tablespace WHERE has_tablespace_privilege(oid, 'CREATE')";
         let usable = query_first_column(session, sql).await?;
-        moves.retain(|it| {
+        moves.retain(|object| {
             !usable
                 .iter()
-                .any(|start| it.name.starts_with(start.as_str()))
+                .any(|start| object.name.starts_with(start.as_str()))
         });
     }
     let why = "the target lacks the tablespace, or the account may not use it";
-    Ok(Vec::from_iter(moves.iter().map(|it| {
-        (it.title(), ObjectObstacle::Rejected(why.to_owned()))
+    Ok(Vec::from_iter(moves.iter().map(|object| {
+        (object.title(), ObjectObstacle::Rejected(why.to_owned()))
     })))
 }
 

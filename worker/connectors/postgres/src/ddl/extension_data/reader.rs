@@ -70,8 +70,12 @@ pub(super) fn counterpart<'a>(
     found: &'a [ConfigTable],
     table: &ExtensionTable,
 ) -> Result<&'a ConfigTable> {
-    let fits = |it: &&ConfigTable| {
-        it.name == table.name && table.columns.iter().all(|name| it.columns.contains(name))
+    let fits = |other: &&ConfigTable| {
+        other.name == table.name
+            && table
+                .columns
+                .iter()
+                .all(|name| other.columns.contains(name))
     };
     found.iter().find(fits).ok_or_else(|| {
         let what = format!(

@@ -122,7 +122,9 @@ pub(super) fn paused_value(table: &ConfigTable, column: &str) -> String {
 }
 
 fn address(table: &ConfigTable, column: &str) -> Option<(&'static str, &'static str)> {
-    let (_, own, rows) = CRON_ADDRESS.into_iter().find(|it| it.0 == column)?;
+    let (_, own, rows) = CRON_ADDRESS
+        .into_iter()
+        .find(|address| address.0 == column)?;
     (table.name == CRON_JOBS).then_some((own, rows))
 }
 

@@ -74,10 +74,10 @@ impl Writer {
 
 /// Returns the scripts that create the extensions among `objects`, and their schemas.
 fn extension_scripts(objects: &[SchemaObject]) -> Vec<String> {
-    let of_kind = |kind: &'static str| objects.iter().filter(move |it| it.kind == kind);
+    let of_kind = |kind: &'static str| objects.iter().filter(move |object| object.kind == kind);
     let extensions = Vec::from_iter(of_kind("extension").map(object_script));
     let schemas =
-        of_kind("schema").filter(|it| extensions.iter().any(|sql| sql.contains(&it.name)));
+        of_kind("schema").filter(|schema| extensions.iter().any(|sql| sql.contains(&schema.name)));
     let mut scripts = Vec::from_iter(schemas.map(object_script));
     scripts.extend(extensions);
     scripts
@@ -132,7 +132,10 @@ impl ExtensionWriter for Writer {
             "SET CONSTRAINTS ALL DEFERRED; DO {}; SET CONSTRAINTS ALL IMMEDIATE; {KEEP}; SHOW sterna.changed",
             quote_literal(&format!("BEGIN {} END", blocks.join("\n")))
         );
-        Ok(self.run(&sql).await?.is_some_and(|it| it.contains("on")))
+        Ok(self
+            .run(&sql)
+            .await?
+            .is_some_and(|setting| setting.contains("on")))
     }
 
     async fn commit(&mut self) -> Result<()> {

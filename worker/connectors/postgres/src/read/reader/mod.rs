@@ -161,7 +161,8 @@ impl PostgresReader {
         copies.conn.set_read_deadline(read_deadline_ms(request));
         let mut snapshot = None;
         if request.pinned {
-            snapshot = Some(copies.pin_snapshot(in_transaction).await?).filter(|it| !it.is_empty());
+            snapshot = Some(copies.pin_snapshot(in_transaction).await?)
+                .filter(|snapshot| !snapshot.is_empty());
             if in_transaction && snapshot.is_none() {
                 return Err(standby::shared_snapshot_error(&request.table.name));
             }

@@ -96,7 +96,7 @@ fn table_counts_sql(host: &PgEndpoint, requests: &[ReadRequest]) -> String {
         let rows = request
             .condition
             .as_deref()
-            .map(|it| format!(" WHERE {it}"));
+            .map(|condition| format!(" WHERE {condition}"));
         table_count_query(host, request) + &rows.unwrap_or_default()
     }));
     match &counts[..] {

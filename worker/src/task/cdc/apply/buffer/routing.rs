@@ -89,7 +89,9 @@ impl ApplyBuffer<'_> {
     /// Records whether `batch` has the updates, or only some of the changes, of an unordered table.
     async fn prepare_unordered(&mut self, batch: &ChangeBatch) -> Result<()> {
         let table = self.session.tables.get(&batch.table);
-        let no = table.filter(|it| it.is_unordered).map(|it| it.no);
+        let no = table
+            .filter(|table| table.is_unordered)
+            .map(|table| table.no);
         let updated = no.filter(|_| batch.ops.iter().all(|op| *op == ChangeOp::Update));
         if std::mem::replace(&mut self.deferred.unordered_table, updated) != updated {
             Box::pin(self.release_held_rows()).await?;

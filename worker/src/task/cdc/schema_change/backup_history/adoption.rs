@@ -121,7 +121,7 @@ impl CdcTask<'_> {
                     && after
                         .target
                         .column(name)
-                        .is_some_and(|it| it.generated.is_none())
+                        .is_some_and(|column| column.generated.is_none())
             }
             TableChange::WidenType(name) => keeps_numbers(&before.source, trace, name),
             TableChange::AddForeignKey(key) => logs_cascades || !cascades(key),
@@ -217,7 +217,7 @@ impl CdcTask<'_> {
         for (no, plan) in (0u32..).map(TableNo).zip(request.tables) {
             let Some(history) = histories
                 .remove(&no)
-                .filter(|it| it.table_id.is_some_and(|id| logged.contains(&id)))
+                .filter(|history| history.table_id.is_some_and(|id| logged.contains(&id)))
             else {
                 continue;
             };
@@ -375,7 +375,10 @@ fn keeps_numbers(before: &TableSchema, trace: &TableTrace, name: &str) -> bool {
     let Some(ColumnOrigin::Kept(old_name)) = trace.origins.get(name) else {
         return false;
     };
-    let new = trace.definition.as_ref().and_then(|it| it.column(name));
+    let new = trace
+        .definition
+        .as_ref()
+        .and_then(|table| table.column(name));
     before.column(old_name).zip(new).is_some_and(|(old, new)| {
         match (&old.canonical, &new.canonical) {
             (Enum { values: from } | Set { values: from }, Enum { values } | Set { values }) => {

@@ -45,7 +45,10 @@ impl CdcTask<'_> {
         }
         let checkpoint = &mut buffer.checkpoints.pending;
         let explained = remove_explained(checkpoint, &log.commits);
-        let exact = checkpoint.schema_changes.iter().filter(|it| it.is_exact);
+        let exact = checkpoint
+            .schema_changes
+            .iter()
+            .filter(|change| change.is_exact);
         let mut recorded = BTreeMap::<_, Vec<SchemaChange>>::new();
         for change in exact {
             recorded
@@ -56,10 +59,10 @@ impl CdcTask<'_> {
         for commit in &log.commits {
             let known = recorded.entry(commit.position.order).or_default();
             let entry = self.entry_for(commit, &explained);
-            let is_known = known.iter().any(|it| {
+            let is_known = known.iter().any(|change| {
                 matches!(commit.subject, DdlSubject::Kind(_))
-                    || (it.tables.is_superset(&entry.tables)
-                        && [it.effect, Effect::None].contains(&entry.effect))
+                    || (change.tables.is_superset(&entry.tables)
+                        && [change.effect, Effect::None].contains(&entry.effect))
             });
             if !is_known {
                 known.push(entry.clone());
@@ -82,16 +85,22 @@ impl CdcTask<'_> {
         let (spec, base) = (&self.ctx.job.spec, &self.backup.base_tables);
         let copy = spec.since().and_then(|base| base.copy.as_ref());
         let is_definite =
-            |commit: &DdlCommit| commit.parts.iter().any(|it| *it != Part::Incidental);
-        let definite = commits.iter().filter(|it| is_definite(it));
-        let mut altered = BTreeSet::from_iter(definite.map(|it| it.subject.name().to_owned()));
-        altered.extend(checkpoint.altered.values().map(|it| it.source.full_name()));
+            |commit: &DdlCommit| commit.parts.iter().any(|part| *part != Part::Incidental);
+        let definite = commits.iter().filter(|commit| is_definite(commit));
+        let mut altered =
+            BTreeSet::from_iter(definite.map(|commit| commit.subject.name().to_owned()));
+        altered.extend(
+            checkpoint
+                .altered
+                .values()
+                .map(|table| table.source.full_name()),
+        );
         altered.extend(self.redefined_before_planning());
         let objects = self.ctx.plan().into_iter().flat_map(|plan| &plan.objects);
         altered.extend(
             objects
-                .filter(|it| it.kind.ends_with(" of"))
-                .flat_map(|it| it.needs.clone()),
+                .filter(|object| object.kind.ends_with(" of"))
+                .flat_map(|object| object.needs.clone()),
         );
         let mut existing = BTreeSet::from_iter(base.keys().cloned());
         commits.retain(|commit| {
@@ -99,12 +108,13 @@ impl CdcTask<'_> {
                 return true;
             };
             let is_copied = copy.is_some_and(|copy| {
-                commit.position.order <= copy.to.order && copy.tables.values().any(|it| it == name)
+                commit.position.order <= copy.to.order
+                    && copy.tables.values().any(|table| table == name)
             });
             let is_selected = base.contains_key(name)
                 || name
                     .strip_prefix(UNKNOWN_NAME_PREFIX)
-                    .is_some_and(|it| it.starts_with(char::is_numeric))
+                    .is_some_and(|suffix| suffix.starts_with(char::is_numeric))
                 || !spec.select(&[name.as_str()]).0.is_empty();
             if is_copied || !is_selected || !altered.contains(name) {
                 return false;
@@ -143,12 +153,12 @@ impl CdcTask<'_> {
             timeline
                 .altered
                 .values()
-                .any(|it| it.table.full_name() == name)
+                .any(|altered| altered.table.full_name() == name)
         };
         let replaced = |effect: Effect| {
             explained
                 .iter()
-                .find(|it| it.effect == effect && it.tables.contains(name))
+                .find(|change| change.effect == effect && change.tables.contains(name))
         };
         let (creates, drops) = (
             commit.parts.contains(&Part::Created),

@@ -156,7 +156,7 @@ impl CdcTask<'_> {
                 .any(|word| {
                     statement
                         .split(|c: char| !c.is_alphabetic())
-                        .any(|it| it == *word)
+                        .any(|token| token == *word)
                 })
     }
 
@@ -199,7 +199,8 @@ impl CdcTask<'_> {
         tables: &[TableSchema],
         is_rename: bool,
     ) -> Result<()> {
-        let planned = BTreeSet::from_iter(buffer.plans().iter().map(|it| it.source.full_name()));
+        let planned =
+            BTreeSet::from_iter(buffer.plans().iter().map(|plan| plan.source.full_name()));
         for name in names {
             if planned.contains(name) {
                 continue;
@@ -276,7 +277,7 @@ impl CdcTask<'_> {
         history.retain(|no, _| !buffer.pending().apart.aside.contains_key(no));
         let named = history
             .into_iter()
-            .filter_map(|(no, it)| Some((buffer.plan(no)?.source.full_name(), it)));
+            .filter_map(|(no, history)| Some((buffer.plan(no)?.source.full_name(), history)));
         self.backup.timeline.histories = named.collect();
         self.commit_timeline(buffer).await.map(|()| false)
     }

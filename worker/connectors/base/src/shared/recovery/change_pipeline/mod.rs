@@ -328,8 +328,10 @@ impl<'a, W: TableWriter> Pipeline<'a, W> {
     async fn send(&mut self, trailing: &[String]) -> BatchResult<Vec<u64>> {
         let statements = std::mem::take(&mut self.queued);
         self.queued_bytes = 0;
-        let sets_savepoint =
-            !self.has_savepoint && statements.iter().any(|it| it.table.writer.can_roll_back());
+        let sets_savepoint = !self.has_savepoint
+            && statements
+                .iter()
+                .any(|statement| statement.table.writer.can_roll_back());
         self.has_savepoint |= sets_savepoint && self.on_rejection == OnRejection::Undo;
         let leading = self.transaction.start_request(sets_savepoint);
         if leading.is_empty() && statements.is_empty() && trailing.is_empty() {
