@@ -18,6 +18,7 @@ use std::time::Duration;
 use common::base::error_code::{Code, Failure};
 use common::cdc::FollowMode;
 use common::spec::job::{JobSpec, RewriteOverrides};
+use common::verify::RewritePreview;
 use connector_base::shared::connection::secrets::Secrets;
 use control::state::Phase;
 use control::status::{JobStatus, NO_WORKER};
@@ -145,7 +146,7 @@ pub async fn run_job(
     .await?;
     // Make suggested commands usable from another terminal while the job runs.
     cluster_address_in_hints::set_cluster_address(Some(embedded.addresses().join(",")));
-    if options.spec.purpose.is_migration() {
+    if options.spec.moves_rows() {
         dir.publish_address(&embedded.addresses().join(","));
     }
     let driving = run_with_restarts(
@@ -363,9 +364,7 @@ async fn write_omissions(
     dir: &StateDir,
     status: &JobStatus,
 ) -> Option<PathBuf> {
-    if !options.spec.purpose.is_migration()
-        || matches!(status.phase, Phase::Failed | Phase::Cancelled)
-    {
+    if !options.spec.moves_rows() || matches!(status.phase, Phase::Failed | Phase::Cancelled) {
         return None;
     }
     let script = match options.group {
@@ -447,26 +446,24 @@ pub async fn cancel_job(
 
 /// Returns each job that `--resync` would run, with what its dry run must check. No worker is started,
 /// so the previous run's job does not continue.
-pub async fn resync_preview(options: &RunOptions<'_>) -> Result<Vec<JobSpec>> {
+pub async fn resync_preview(options: &RunOptions<'_>) -> Result<Vec<(JobSpec, RewritePreview)>> {
     let dir = options.open_state_dir()?;
     let embedded =
         EmbeddedCluster::start(&dir.coordinator_dir(), 0, 0, Secrets::default(), None).await?;
     let client = ClusterClient::new(&embedded.addresses())?;
     let previewing = async {
-        let mut jobs = match options.group {
+        let jobs = match options.group {
             Some(group) => group::resynced_members(&client, options.spec, group).await?,
             None => vec![options.spec.clone()],
         };
         let earlier = dir.submitted().filter(|job| !job.is_group());
-        for spec in &mut jobs {
+        let mut previews = Vec::new();
+        for spec in &jobs {
             let name = earlier.map_or(&spec.name, |job| &job.spec.name);
             let (resynced, preview) = resume::resync_preview(&client, name, spec).await?;
-            *spec = JobSpec {
-                preview: Some(preview),
-                ..resynced.with_inputs_of(spec)
-            };
+            previews.push((resynced.with_inputs_of(spec), preview));
         }
-        Ok(jobs)
+        Ok(previews)
     };
     let preview = Box::pin(previewing).await;
     let _ = timeout(STOP_DEADLINE, embedded.stop()).await;

@@ -44,7 +44,7 @@ pub async fn reason(
         let reason = format!("{which} backup cannot be finished: {}", failure.what);
         return (spec.since().is_none() && (is_resumed || is_altered)).then_some(reason);
     }
-    let is_snapshot_copy = spec.purpose.is_migration()
+    let is_snapshot_copy = spec.moves_rows()
         && spec.follow == FollowMode::Auto
         && ended.follow.is_none()
         && failure.code == Code::SourceChanged;

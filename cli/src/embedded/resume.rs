@@ -6,7 +6,8 @@ use std::time::Duration;
 use common::base::error_code::{Code, Failure};
 use common::base::id::JobUid;
 use common::base::remedy::Remedy;
-use common::spec::job::{JobPurpose, JobSpec, RewritePreview, TargetMode, diff_specs};
+use common::spec::job::{JobSpec, TargetMode, diff_specs};
+use common::verify::RewritePreview;
 use control::state::{Intent, Phase};
 use control::status::JobStatus;
 use tokio::time::{Instant, sleep};
@@ -68,7 +69,7 @@ pub(super) fn choose_start_action(
             matches!(failure.code, Code::TargetRejected | Code::ArchiveDamaged)
         });
     // A verification or repair can always be restarted safely.
-    let compares = !spec.purpose.is_migration();
+    let compares = !spec.moves_rows();
     // A newly accepted loss can require other definitions for the tables that the job has created.
     let needs_new_tables = spec.target_mode == TargetMode::Recreate
         && known.is_some_and(|known| known.accept != spec.accept)
@@ -213,7 +214,9 @@ async fn only_reports(
 
 /// A repair receives its overrides and its CDC job when it is submitted.
 fn needs_new_job(options: &RunOptions<'_>) -> bool {
-    !options.overrides.is_default() || options.spec.knows_cdc_job || options.spec.repairs_schema
+    let repair = options.spec.repair();
+    !options.overrides.is_default()
+        || repair.is_some_and(|repair| repair.knows_cdc_job || repair.repairs_schema)
 }
 
 fn has_read_source(job: &JobStatus) -> bool {
@@ -248,7 +251,7 @@ pub async fn resync_preview(
         return Ok((adopting, RewritePreview::Adoption));
     }
     let (known, preview) = client.resync_preview(name).await?;
-    match known.reverse {
+    match known.reverse() {
         // The name of reverse replication cannot be submitted.
         Some(_) => {
             let name = spec.name.clone();
@@ -306,7 +309,7 @@ async fn submit(
     dir.save(Some(SubmittedJob::new(&uid, spec)))?;
     let mut spec = Box::new(spec.clone());
     spec.overrides = options.overrides;
-    if spec.adopt || spec.preview.is_some() || matches!(spec.purpose, JobPurpose::Repair(_)) {
+    if spec.adopt || spec.preview().is_some() || spec.repair().is_some() {
         spec.opposite_job = state_dir::find_opposite_job(&spec).map(JobUid);
     }
     client.submit(&spec, &uid).await.map(drop)

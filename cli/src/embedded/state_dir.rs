@@ -128,7 +128,7 @@ impl StateDir {
             None => resolve_default_dir(spec, is_named, is_group)?,
         };
         let path = match spec.purpose {
-            JobPurpose::Migrate => path,
+            JobPurpose::Migrate | JobPurpose::Reload(_) | JobPurpose::Reverse(_) => path,
             JobPurpose::Verify(_) => path.join("verify"),
             JobPurpose::Repair(_) => path.join("repair"),
             JobPurpose::Assess => path.join("assess"),

@@ -12,13 +12,13 @@ use crate::schema::{
     Catalog, CellForm, Column, EndpointFacts, ExistingObjects, InspectedTable, KeySample,
     PartitionRole, TableSchema,
 };
-use crate::spec::job::{FollowMode, JobPurpose, JobSpec};
+use crate::spec::job::{FollowMode, JobSpec};
 use crate::spec::transform_rules::TableRule;
 
 /// Returns the job as a migration that reads the rows once and needs no change log.
 pub fn one_time_copy(spec: &JobSpec) -> JobSpec {
     JobSpec {
-        purpose: JobPurpose::Migrate,
+        purpose: spec.copying_purpose(),
         follow: FollowMode::Off,
         drift: Default::default(),
         dropped: Default::default(),

@@ -192,7 +192,7 @@ fn merge_obstacle(
     child: &TableSchema,
     key: &ForeignKey,
 ) -> Option<&'static str> {
-    let Some(at) = find_table_index(tables.iter(), key).filter(|_| spec.reload.is_none()) else {
+    let Some(at) = find_table_index(tables.iter(), key).filter(|_| !spec.is_reload()) else {
         return Some("a merge must copy both tables from its start");
     };
     let (parent, member) = (&tables[at], spec.merge_member());

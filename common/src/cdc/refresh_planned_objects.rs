@@ -18,7 +18,7 @@ use crate::verify::SchemaDifference;
 pub fn revises_objects(plan: &Plan, spec: &JobSpec) -> bool {
     let (from, to) = (&plan.source, &plan.target);
     let is_own = from.engine == to.engine && !flavors_differ(from, to) && to.archive.is_none();
-    let creates = spec.reload.is_none() && spec.creates_objects();
+    let creates = !spec.is_reload() && spec.creates_objects();
     plan.follow != FollowMode::Off && plan.surveyed && is_own && creates
 }
 

@@ -50,12 +50,9 @@ impl GroupMember {
 impl Plan {
     /// Returns whether the job replicates a shard into the database that its siblings also write.
     pub fn merges_shard(&self, spec: &JobSpec) -> bool {
-        let feeds = spec
-            .reverse
-            .as_ref()
-            .map_or(Side::Target, |reverse| reverse.feeds);
+        let feeds = spec.fed_side();
         let mut group = self.strategy.group.iter();
-        spec.purpose.is_migration()
+        spec.moves_rows()
             && group.any(|group| group.has_shards() && group.shared_side() == Some(feeds))
     }
 

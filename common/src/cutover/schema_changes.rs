@@ -231,7 +231,7 @@ pub fn check_mapped_notations(plan: &Plan, altered: &[&TablePlan]) -> Option<Che
 
 /// Rewords the check of a replication job, whose source may be the user's target.
 pub fn with_side_names(mut check: Check, spec: &JobSpec) -> Check {
-    if spec.reverse.is_some() {
+    if spec.is_reverse() {
         for text in [&mut check.found, &mut check.means] {
             *text = text
                 .replace("the source", "the active side")

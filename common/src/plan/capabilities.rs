@@ -72,7 +72,7 @@ impl TablePlan {
     pub fn may_merge_keys(&self, spec: &JobSpec) -> bool {
         let key = self.change_key();
         let mut columns = key.iter().filter_map(|name| self.rows().column(name));
-        spec.reverse.iter().any(|reverse| reverse.feeds.is_source())
+        spec.fed_side().is_source()
             && self.form == CellForm::Canonical
             && columns.any(|column| {
                 !matches!(
@@ -183,7 +183,7 @@ impl Plan {
         ];
         spec.spool
             && self.supports_spool()
-            && spec.reload.is_none()
+            && !spec.is_reload()
             && limits
                 .into_iter()
                 .flatten()
@@ -201,7 +201,7 @@ impl Plan {
     /// Returns whether the job syncs the table by itself once it is marked as stale. A reload does
     /// not, because its last changes are applied during the table swap.
     pub fn syncs_when_stale(&self, spec: &JobSpec, table: &TablePlan) -> bool {
-        spec.reload.is_none()
+        !spec.is_reload()
             && self.can_sync(spec, table)
             && !self.scope(spec, table).target.is_unknown()
     }
@@ -214,7 +214,7 @@ impl Plan {
             table.form == CellForm::Canonical || flavors_differ(&self.source, &self.target);
         // Two shards accept rows with the same key.
         let may_reject = is_converted || self.merges_shard(spec);
-        spec.reverse.is_some() && (failure.names_a_value() || (is_rejection && may_reject))
+        spec.is_reverse() && (failure.names_a_value() || (is_rejection && may_reject))
     }
 
     /// Returns whether the job uses CDC but cannot replicate the table's changes. Such a table is

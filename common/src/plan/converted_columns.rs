@@ -14,21 +14,19 @@ impl Plan {
     pub(super) fn apply_conversions(&mut self, spec: &JobSpec) {
         let mut verdicts = self.tables.iter().flat_map(|table| &table.columns);
         if spec.source_encoding.is_some()
-            && spec.reload.is_none()
+            && !spec.is_reload()
             && verdicts.all(|verdict| verdict.encoding.is_none())
         {
             let note = "the source encoding has no effect: it applies only to latin1 columns and \
                         to a SQL_ASCII database";
             self.notes.push(note.to_owned());
         }
-        if spec.reload.is_none() && spec.reverse.is_none() && spec.purpose.is_migration() {
+        if spec.is_users_copy() {
             self.notes.extend(self.time_zone_notes(spec));
         }
         for table in &mut self.tables {
             table.apply_conversions(self.source.engine);
-            if self.target.engine.facts().takes_any_value
-                && spec.reverse.iter().any(|reverse| reverse.feeds.is_source())
-            {
+            if self.target.engine.facts().takes_any_value && spec.fed_side().is_source() {
                 table.keep_time_notation();
             }
         }

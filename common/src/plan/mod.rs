@@ -614,7 +614,7 @@ fn apply_rules(
     others: &[TablePlan],
     omitted: &mut Vec<Item>,
 ) -> Result<table_schema::TransformedTables, Failure> {
-    if others.is_empty() && spec.reload.is_none() && !spec.moves_database_of_server() {
+    if others.is_empty() && !spec.is_reload() && !spec.moves_database_of_server() {
         return table_schema::apply_to_tables(catalog, spec, &[], omitted);
     }
     let others = others.iter();
@@ -646,7 +646,7 @@ fn objects_to_migrate(
         // The objects already exist on the other side.
         objects.clear();
     }
-    if spec.reload.is_some() {
+    if spec.is_reload() {
         let needed = to.engine.facts().objects.are_needed_by_tables;
         objects.retain(|object| needed && object.stage == ObjectStage::BeforeTables);
     }

@@ -69,7 +69,7 @@ impl Plan {
         // Nothing would tell a restored sequence its value, or the original source that of a new one.
         if self.source.engine == self.target.engine
             || self.source.archive.is_some()
-            || spec.reverse.is_some()
+            || spec.is_reverse()
             || spec.has_earlier_defaults
         {
             return;

@@ -218,7 +218,7 @@ impl TablePlan {
                         .push(LossAcceptance::conversion(loss, escape(&column)));
                 }
             }
-            if let Some(reverse) = spec.reverse.as_mut().filter(|_| verdict.unlike) {
+            if let Some(reverse) = spec.reverse_mut().filter(|_| verdict.unlike) {
                 reverse.unlike.push((table.clone(), name.clone()));
             }
         }
@@ -232,7 +232,7 @@ pub(super) fn without_dropped_tables<'a>(
     spec: &JobSpec,
     tables: &[InspectedTable],
 ) -> Cow<'a, [TablePlan]> {
-    let reload = spec.reload.as_ref();
+    let reload = spec.reload();
     let Some(reload) = reload.filter(|reload| !reload.gone.is_empty()) else {
         return Cow::Borrowed(others);
     };

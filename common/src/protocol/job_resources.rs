@@ -68,7 +68,7 @@ impl JobResources {
             salts,
             replicas: replicas.collect(),
             actions: actions.collect(),
-            is_new: spec.reload.is_none() && spec.reverse.is_none(),
+            is_new: !spec.has_parent(),
             blocks_writes: false,
         }
     }

@@ -80,8 +80,7 @@ impl AccessLimits {
         }
         let mut limits = AccessLimits::from_named_rules(&rules_for_job(named, engine, None, spec));
         limits.grants.get_or_insert_default().extend(grants);
-        limits.awaits_owners =
-            spec.grants && spec.reload.is_none() && (spec.adopt || !spec.has_rows());
+        limits.awaits_owners = spec.grants && !spec.is_reload() && (spec.adopt || !spec.has_rows());
         limits
     }
 

@@ -53,6 +53,7 @@ pub(super) fn migrate(document: &mut Document) {
         add_suspension_kind(suspension);
     }
     if document["name"].is_str() && document["source"]["url"].is_str() {
+        move_options_into_purpose(document);
         separate_sequence_ties(document);
         document
             .list("accept")
@@ -97,6 +98,30 @@ fn add_suspension_kind(suspension: &mut Document) {
         (false, None) => json!("needs_reload"),
     };
     suspension.set_field("kind", from_json(&kind.to_string()));
+}
+
+/// Every job had the options of all kinds, and a reload or reverse replication was a migration.
+fn move_options_into_purpose(spec: &mut Document) {
+    for (kind, name) in [
+        ("verify", "preview"),
+        ("repair", "repairs_schema"),
+        ("repair", "shared_tables"),
+        ("repair", "knows_cdc_job"),
+        ("repair", "streaming_job"),
+    ] {
+        if let Some(value) = spec.take_field(name)
+            && let Some(options) = spec
+                .field("purpose")
+                .and_then(|purpose| purpose.field(kind))
+        {
+            options.set_field(name, value);
+        }
+    }
+    for kind in ["reverse", "reload"] {
+        if let Some(options) = spec.take_field(kind) {
+            spec.set_field("purpose", Value::Map(vec![(kind.into(), options)]));
+        }
+    }
 }
 
 fn separate_sequence_ties(spec: &mut Document) {

@@ -73,12 +73,13 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::base::id::JobId;
     use crate::cdc::{Checkpoint, StaleCause, SuspensionKind};
     use crate::schema::{CanonicalType, Column};
     use crate::spec::group::shards;
     use crate::spec::job::JobSpec;
     use crate::spec::transform_rules::{DerivedFilter, TableRule};
-    use crate::verify::SchemaDifference;
+    use crate::verify::{RewritePreview, SchemaDifference};
 
     fn read<T: DeserializeOwned>(old: &serde_json::Value) -> T {
         from_json(old.to_string().as_bytes()).unwrap()
@@ -144,6 +145,32 @@ mod tests {
         shards::configure_member(&mut new, &serde_json::from_value(member).unwrap()).unwrap();
         assert!(spec.is_merged_without_shards());
         assert_eq!(spec.rules, new.rules);
+    }
+
+    #[test]
+    fn the_options_of_one_kind_move_into_the_purpose() {
+        let spec = |mut fields: serde_json::Value| -> JobSpec {
+            fields["name"] = json!("shop");
+            (fields["source"], fields["target"]) = (json!({"url": "a"}), json!({"url": "b"}));
+            read(&fields)
+        };
+        let reload = spec(json!({"reload": {"of": 1, "uid": "u", "place": "p"}, "reverse": null}));
+        assert_eq!(reload.reloaded_job(), Some(JobId(1)));
+        let reverse = spec(json!({"reverse": {"of": 2, "round": 1, "feeds": "source"}}));
+        assert_eq!(reverse.reversed_job(), Some(JobId(2)));
+        let dry_run = spec(json!({"purpose": {"verify": {}}, "preview": "adoption"}));
+        assert_eq!(dry_run.preview(), Some(&RewritePreview::Adoption));
+        let repair = spec(json!({
+            "purpose": {"repair": {"dry_run": false, "ranges": []}}, "repairs_schema": true,
+            "shared_tables": ["t"], "knows_cdc_job": true, "streaming_job": "u",
+        }));
+        assert_eq!(
+            json!(repair.repair()),
+            json!({
+                "dry_run": false, "only": [], "ranges": [], "repairs_schema": true,
+                "shared_tables": ["t"], "knows_cdc_job": true, "streaming_job": "u",
+            })
+        );
     }
 
     #[test]

@@ -60,7 +60,7 @@ pub fn is_eligible(plan: &Plan, spec: &JobSpec, table: &TablePlan) -> bool {
         && plan.source.archive.is_none()
         && plan.target.archive.is_none()
         && spec.makes_tables()
-        && spec.reload.is_none()
+        && !spec.is_reload()
         && !spec.is_sharded()
         && table.source.bytes_estimate >= SMALL_TABLE_BYTES
         && table.form == CellForm::Native

@@ -122,9 +122,8 @@ pub fn check_adoption<'a>(
         // Unless the user named an added table, the target's table may be an unrelated one.
         let pattern = exact_pattern(&table.source.full_name());
         let is_unnamed = spec
-            .reload
-            .iter()
-            .any(|reload| !reload.within.contains(&pattern));
+            .reload()
+            .is_some_and(|reload| !reload.within.contains(&pattern));
         let lost = changes.deleted + changes.overwritten;
         let is_unknown = table.has_incomparable_column() && changes.target_rows > 0;
         if is_unnamed && (lost > 0 || is_unknown) {

@@ -17,7 +17,7 @@ pub const BEFORE_CUTOVER: WriteCounters = WriteCounters(String::new());
 /// Returns whether the job creates the target's keys before its final verification. A reload may
 /// leave them to its parent job.
 pub fn should_verify_keys(plan: &Plan, spec: &JobSpec) -> bool {
-    spec.makes_tables() && spec.reload.is_none() && plan.target.archive.is_none()
+    spec.makes_tables() && !spec.is_reload() && plan.target.archive.is_none()
 }
 
 /// Returns the primary, unique and foreign keys of plan `now` that the target's `tables` lack. Keys

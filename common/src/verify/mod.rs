@@ -12,6 +12,7 @@ mod compared_columns;
 pub mod deletion_limit;
 pub mod missing_key_constraints;
 pub mod planner;
+mod rewrite_preview;
 pub mod row_diff;
 pub mod schema_diff;
 pub mod schema_drift_and_failures;
@@ -20,9 +21,11 @@ pub mod view_digest;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::rewrite_preview::RewritePreview;
 use crate::assessment::scan_result::ColumnProblems;
 use crate::assessment::scan_result::ViolatingRows;
 use crate::base::id::{JobUid, TableNo};
+
 use crate::row::digest::Digest;
 use crate::schema::KeyRange;
 use crate::schema::RangeKey;
@@ -61,6 +64,9 @@ pub struct VerifyOptions {
     /// only those schema differences that leave values uncompared.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rows_only: bool,
+    /// Makes the verification the dry run of a resync or adoption.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub preview: Option<RewritePreview>,
 }
 
 /// The options of a repair job.
@@ -76,6 +82,19 @@ pub struct RepairOptions {
     /// Whether that verification used [`VerifyOptions::rows_only`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rows_only: bool,
+    /// Whether the repair also creates the keys and indexes that the target lacks.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub repairs_schema: bool,
+    /// The source names of the tables whose target rows are of unknown ownership.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub shared_tables: Vec<String>,
+    /// Whether the client has found the CDC job of these databases.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub knows_cdc_job: bool,
+    /// That job, if it is applying changes. Only a difference that remains after the job has caught
+    /// up counts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub streaming_job: Option<JobUid>,
 }
 
 /// Key ranges of one table that select the same rows on source and target.

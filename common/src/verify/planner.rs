@@ -285,13 +285,13 @@ fn extra_child_tables(
 /// comparison reveals any that occurred. It cannot reveal garbled text, so a repair writes none unasked.
 pub(super) fn equivalent_migration(spec: &JobSpec) -> JobSpec {
     let mut accept = spec.accepting_all().accept;
-    if matches!(spec.purpose, JobPurpose::Repair(_)) {
+    if spec.repair().is_some() {
         let garbles = |acceptance: &LossAcceptance| acceptance.loss == Loss::Utf8InLatin1;
         accept.retain(|acceptance| !garbles(acceptance));
         accept.extend(spec.accept.iter().filter(|stated| garbles(stated)).cloned());
     }
     JobSpec {
-        purpose: JobPurpose::Migrate,
+        purpose: spec.copying_purpose(),
         accept,
         follow: FollowMode::Off,
         verify: VerifyMode::None,

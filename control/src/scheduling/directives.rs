@@ -87,7 +87,7 @@ fn fill_in_parameters(task: &mut TaskKind, state: &State, job: &Job, worker: Wor
             let slots = state.worker(worker).map_or(1, |record| record.hello.slots);
             job.complete_snapshot_task(task, slots);
         }
-        TaskKind::Repair { range, spec } if job.spec.purpose.is_migration() => {
+        TaskKind::Repair { range, spec } if job.spec.moves_rows() => {
             *spec = job.rewritten_range(PartitionNo(*range)).map(Box::new);
         }
         TaskKind::Repair { range, spec } => *spec = job.range(*range).map(Box::new),

@@ -15,7 +15,7 @@ use common::spec::job::FollowMode;
 
 /// Returns the member that must make progress before `job` may start a task.
 pub(super) fn awaited_member<'a>(state: &'a State, job: &Job) -> Option<&'a Job> {
-    if job.spec.reload.is_some() && job.spec.is_merged() {
+    if job.spec.is_reload() && job.spec.is_merged() {
         return member_with_earlier_reload(state, job).filter(|_| job.ending().is_none());
     }
     if job.spec.fills_shard() && job.leads_cutover() && lifts_source(job) {
@@ -65,11 +65,11 @@ pub(super) fn awaited_member<'a>(state: &'a State, job: &Job) -> Option<&'a Job>
 
 /// Returns the member whose reload is the oldest in the group, unless that is `reload` itself.
 fn member_with_earlier_reload<'a>(state: &'a State, reload: &Job) -> Option<&'a Job> {
-    let own = reload.spec.reload.as_ref()?.of;
+    let own = reload.spec.reloaded_job()?;
     let members = state.members_with(own);
     let first = state
         .active_jobs()
-        .filter_map(|(_, job)| job.spec.reload.as_ref())
+        .filter_map(|(_, job)| job.spec.reload())
         .find(|reload| members.contains(&reload.of))?;
     state.job(first.of).filter(|_| first.of != own)
 }
@@ -77,7 +77,7 @@ fn member_with_earlier_reload<'a>(state: &'a State, reload: &Job) -> Option<&'a 
 /// Returns the job's stage, and whether it has applied its last change so that only DDL remains.
 fn progress(job: &Job) -> (Stage, bool) {
     match job.stage {
-        Stage::Indexing if job.is_resyncing() => (Stage::Copying, false),
+        Stage::Indexing if job.syncs.is_running() => (Stage::Copying, false),
         Stage::Following => (
             Stage::Following,
             job.should_finish() && (runs_ddl(job) || awaits_ddl(job)),

@@ -50,7 +50,7 @@ fn is_large(state: &State, id: JobId, job: &Job) -> bool {
 }
 
 fn parent_plan<'a>(state: &'a State, job: &Job) -> Option<&'a Arc<Plan>> {
-    state.job(job.spec.reload.as_ref()?.of)?.plan.as_ref()
+    state.job(job.spec.reloaded_job()?)?.plan.as_ref()
 }
 
 fn followed_job<'a>(state: &'a State, spec: &JobSpec) -> Option<&'a Job> {
@@ -58,7 +58,7 @@ fn followed_job<'a>(state: &'a State, spec: &JobSpec) -> Option<&'a Job> {
         let uid = options.following.as_ref()?;
         return state.jobs().map(|(_, job)| job).find(|job| job.uid == *uid);
     }
-    let (_, stream) = state.stream_of(spec.reverse.as_ref()?.of)?;
+    let (_, stream) = state.stream_of(spec.reversed_job()?)?;
     Some(stream)
 }
 
@@ -72,8 +72,8 @@ fn verified_migration(state: &State, spec: &JobSpec) -> Option<(JobSpec, Arc<Pla
         Some(uid) => job.uid == *uid,
         None => {
             let other = &job.spec;
-            other.purpose.is_migration()
-                && other.reload.is_none()
+            other.moves_rows()
+                && !other.is_reload()
                 && (&other.source, &other.target, &other.rules)
                     == (&spec.source, &spec.target, &spec.rules)
         }
@@ -110,7 +110,10 @@ impl PlanningInput {
             parent: parent_plan(state, job).cloned(),
             migration: verified_migration(state, &job.spec),
             followed: followed_job(state, &job.spec).and_then(|job| job.plan.clone()),
-            shared_tables: job.spec.shared_tables.clone(),
+            shared_tables: job
+                .spec
+                .repair()
+                .map_or_else(Vec::new, |repair| repair.shared_tables.clone()),
             group: job.spec.group.clone(),
             slots: state.slots(),
         })
@@ -142,7 +145,7 @@ impl PlanningInput {
         if self.spec.purpose == JobPurpose::Assess {
             return Ok(plan_assessment(catalog, &self.spec, seed, self.slots)?.in_group(self.group));
         }
-        if !self.spec.purpose.is_migration() {
+        if !self.spec.moves_rows() {
             let spec = self.followed.as_ref().map(|followed| {
                 followed.restore_inferred_types(&mut catalog);
                 // The followed plan says what each table has inherited.
@@ -179,7 +182,7 @@ impl PlanningInput {
         if let Some(parent) = self.parent.as_ref().filter(|_| self.spec.shares_tables()) {
             plan.check_added_claims(&self.spec, parent)?;
         }
-        if plan.follow == FollowMode::Live && self.spec.reload.is_none() {
+        if plan.follow == FollowMode::Live && !self.spec.is_reload() {
             plan.note_exclusive_tables(&self.spec);
         }
         if self.spec.has_rows() {

@@ -149,7 +149,7 @@ fn is_advancing(
 ) -> bool {
     // A retry repeats earlier work and may fail at the same point, so that work does not count.
     let is_new_work = |attempts: u16| {
-        (attempts == 0 && job.outage.is_none()) || age_ms >= job.spec.stall_after_ms / 2
+        (attempts == 0 && job.servers.outage.is_none()) || age_ms >= job.spec.stall_after_ms / 2
     };
     let has_moved_rows = (before.rows, before.bytes) != (after.rows, after.bytes);
     let task = match after.lease.unit {

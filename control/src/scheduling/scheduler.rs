@@ -78,8 +78,8 @@ fn has_reserved_slot(state: &State, id: JobId, job: &Job) -> bool {
         let mut older = state.active_jobs().filter(|(other, _)| *other < id);
         !older.any(|(_, other)| other.verified_cdc_job() == Some(uid))
     });
-    let serves_cdc = job.spec.reload.is_some() || is_first_verification;
-    job.spec.reverse.is_some()
+    let serves_cdc = job.spec.is_reload() || is_first_verification;
+    job.spec.is_reverse()
         || (serves_cdc && fits())
         || job.awaits_admission()
         || (state.holds_reservation(id) && (job.phase() >= Phase::Following || fits()))
@@ -239,7 +239,7 @@ impl<'a> JobScheduler<'a> {
         let connected = self.connected_worker.filter(|_| task.attempts == 0);
         let connected =
             connected.and_then(|connected| slots.find_free(id, |worker| worker == connected));
-        match (kind.first_member(), self.job.replay_worker) {
+        match (kind.first_member(), self.job.verification.replay_worker) {
             _ if kind.is_endless() => slots.find_for_stream(id),
             _ if kind.reads_snapshot() => self.capacity.take_reader(id, slots, may_overcommit),
             // Writes are blocked, or the change log grows, while these tasks wait.
@@ -398,12 +398,12 @@ enum WriterPolicy {
 impl WriterPolicy {
     fn for_job(job: &Job) -> WriterPolicy {
         let single = { job.plan.as_ref() }.is_some_and(|plan| plan.target.writers_max == 1);
-        if !single || job.only_reads() {
+        if !single || job.spec.only_reads() {
             return WriterPolicy::Unrestricted;
         }
         let writes = |task: &Task| !task.kind.is_reading();
         // During a cutover's final sync, CDC keeps running but has nothing left to apply.
-        let is_idle = |task: &Task| job.is_resyncing() && task.kind.is_endless();
+        let is_idle = |task: &Task| job.syncs.is_running() && task.kind.is_endless();
         if job
             .units
             .leased_tasks()

@@ -156,7 +156,7 @@ impl<'a> WorkerSlots<'a> {
                 continue;
             };
             let age_ms = now.since(task.assigned_at);
-            if age_ms < STREAM_START_MS && task.attempts == 0 && job.outage.is_none() {
+            if age_ms < STREAM_START_MS && task.attempts == 0 && job.servers.outage.is_none() {
                 return None;
             }
             let Some(usage) = self

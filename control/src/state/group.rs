@@ -259,7 +259,7 @@ impl State {
         uid: JobUid,
         spec: JobSpec,
     ) -> Result<Applied, Rejected> {
-        if spec.group.is_some() && spec.purpose.is_migration() {
+        if spec.group.is_some() && spec.moves_rows() {
             return Err(Rejected::WrongState(
                 "the members of a group must be submitted together".to_owned(),
             ));
@@ -359,7 +359,7 @@ impl State {
         }
         group.members = listed.iter().map(|(_, label)| label.clone()).collect();
         for (id, job) in self.jobs.iter_mut() {
-            let owner = job.parent().unwrap_or(*id);
+            let owner = job.spec.parent().unwrap_or(*id);
             if let Some(index) = listed.iter().position(|(member, _)| *member == owner) {
                 group.index = index;
                 job.set_group(&group);
@@ -430,7 +430,7 @@ fn described_group(members: &[SubmittedMember]) -> Result<GroupMember, Rejected>
     let is_shared = |group: &GroupMember| {
         group.members.len() == members.len()
             && members.iter().enumerate().all(|(index, (_, spec))| {
-                spec.purpose.is_migration()
+                spec.moves_rows()
                     && spec.name != group.name
                     && spec.group
                         == Some(GroupMember {

@@ -44,9 +44,9 @@ impl State {
     /// Returns [`JobSpec::has_earlier_defaults`] for `job`. A reload or a verification follows the job that
     /// it serves.
     pub(crate) fn has_earlier_defaults(&self, job: &Job) -> bool {
-        let served = match (&job.spec.reload, &job.spec.purpose) {
-            (Some(reload), _) => self.job(reload.of),
-            (None, JobPurpose::Verify(options)) => {
+        let served = match &job.spec.purpose {
+            JobPurpose::Reload(reload) => self.job(reload.of),
+            JobPurpose::Verify(options) => {
                 let mut jobs = self.jobs.values();
                 jobs.find(|other| options.following.as_ref() == Some(&other.uid))
             }
@@ -67,7 +67,7 @@ impl State {
         let opposite = opposite
             .map(|other| &other.uid)
             .chain(&job.spec.opposite_job);
-        let origin = job.source_origin(job.rewrite.is_automatic);
+        let origin = job.source_origin(job.syncs.rewrite.is_automatic);
         let stream = job.reverse_job().and_then(|id| self.job(id));
         let tables = (0..job.totals.len() as u32).map(|no| job.units.planned_of(TableNo(no)));
         JobContext {
@@ -84,16 +84,21 @@ impl State {
             servers: job.expected_servers(),
             committed_partitions: (job.units.committed() as usize == job.units.partitions().len())
                 .then(|| job.ledger_rows()),
-            abandoned_children: job.abandoned_children.clone(),
+            abandoned_children: job.restore.abandoned_children.clone(),
             starting_members: self.starting_members(job),
             first_shard: self.first_shard(job),
-            blocking_job: job.spec.reverse.as_ref().and_then(|reverse| {
+            blocking_job: job.spec.reverse().and_then(|reverse| {
                 let main = self.job(reverse.of)?;
                 main.has_own_write_block(reverse.feeds)
                     .then(|| main.uid.clone())
             }),
             sync: job.sync_context(),
-            retained_tables: stream.unwrap_or(job).alterations.retained_tables.clone(),
+            retained_tables: stream
+                .unwrap_or(job)
+                .cdc
+                .alterations
+                .retained_tables
+                .clone(),
             suspended_tables: job.tables.skipped().collect(),
             protected_partitions: job.protected_partitions(),
             rewrite_stage: job.rewrite_stage(),
@@ -114,7 +119,7 @@ impl State {
             has_switched: job.phase() == Phase::CutOver,
             awaits_verification: job.awaits_verification(),
             row_horizons: job.row_horizons(),
-            is_adopting: job.spec.adopt && !job.rewrite.has_adopted,
+            is_adopting: job.spec.adopt && !job.syncs.rewrite.has_adopted,
             unrepaired_tables: job.tables.unrepaired().collect(),
         }
     }

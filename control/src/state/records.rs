@@ -27,12 +27,9 @@ record_fields!(State {
 
 record_fields!(Job {
     whole: uid, spec, membership, declared_throttle, revision, stage, intent, run, submitted_at,
-        phase_since, catalog, mark, source_proof, secured, followed, failover, changed_hosts,
-        alterations, complete, reloads, is_on_hold, checkpoints_when_idle, unconfirmed,
-        replay_worker, changed, servers, dropped_foreign_keys, unmoved, throttled, notified, outage,
-        restored, table_share, abandoned_children;
-    nested: kind, plan, early, totals, nulls, units, snapshot, resync, sync_queue, tables, rewrite,
-        comparison_splits, noted, late_items;
+        phase_since, catalog;
+    nested: kind, plan, units, tables, totals, copy, cdc, syncs, verification, servers, notes,
+        monitoring, restore;
 });
 
 record_fields!(Plan {

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeSet;
 
-use super::job::RestoreStage;
 use super::job::run::{Outcome, Run, StopCause};
+use super::job::subsystems::RestoreStage;
 use super::{Applied, EventKind, Intent, Job, Kind, PartitionStage, Phase, Rejected, State};
 use crate::state::Stage;
 use common::base::error_code::{Code, Failure};
@@ -70,26 +70,25 @@ impl State {
             return;
         }
         let reloads = self.jobs().filter(|(_, job)| {
-            job.spec
-                .reload
-                .as_ref()
-                .is_some_and(|reload| reload.of == id)
-                && !job.is_finished()
+            job.spec.reload().is_some_and(|reload| reload.of == id) && !job.is_finished()
         });
         let mut numbers = Vec::from_iter(reloads.map(|(reload, _)| reload.0..reload.0 + 1));
         let (first, end) = (last_saved + 1, self.next_job + 1);
         numbers.push(first..end.min(first + LOST_JOBS_MAX));
         // An earlier restore of the same snapshot numbered its jobs by the clock.
         numbers.push(first.max(end.saturating_sub(LOST_JOBS_MAX))..end);
-        self.existing_job(id).abandoned_children.extend(numbers);
+        self.existing_job(id)
+            .restore
+            .abandoned_children
+            .extend(numbers);
     }
 
     /// Returns why a restored job cannot continue, whatever the databases record.
     fn obstacle(&self, job: &Job) -> Option<String> {
-        let parent = job.parent().and_then(|parent| self.job(parent));
+        let parent = job.spec.parent().and_then(|parent| self.job(parent));
         let why = if job.is_cutting_over() || parent.is_some_and(Job::is_cutting_over) {
             "a cutover was in progress when the snapshot was saved"
-        } else if job.restored == Some(RestoreStage::Outdated) {
+        } else if job.restore.stage == Some(RestoreStage::Outdated) {
             "the job was already outdated when the snapshot was saved"
         } else if !matches!(job.kind, Kind::Migration(_) | Kind::Reverse) {
             "a verification, repair, reload or backup cannot continue from a snapshot"
@@ -111,14 +110,14 @@ impl State {
             cutover.prepare_for_restore();
         }
         job.intent = Intent::Pause;
-        job.table_share = None;
+        job.verification.table_share = None;
         match obstacle {
             // The job has no epochs or task numbers on a target.
-            Some(why) if job.plan.is_none() || job.only_reads() => {
+            Some(why) if job.plan.is_none() || job.spec.only_reads() => {
                 self.retire_outdated_job(id, &why)
             }
             obstacle => {
-                job.restored = Some(RestoreStage::Unchecked { obstacle });
+                job.restore.stage = Some(RestoreStage::Unchecked { obstacle });
                 job.begin_reconciliation();
             }
         }
@@ -127,7 +126,7 @@ impl State {
     /// Applies the result of a job's reconcile task.
     pub(super) fn reconcile(&mut self, id: JobId, records: &JobRecords) {
         let job = self.jobs.get_mut(&id).expect("the job has a valid lease");
-        let obstacle = match job.restored.take() {
+        let obstacle = match job.restore.stage.take() {
             Some(RestoreStage::Unchecked { obstacle }) => obstacle,
             _ => None,
         };
@@ -160,7 +159,7 @@ impl State {
             .get_mut(&id)
             .expect("the caller checked that the job exists");
         let failure = Failure::new(Code::StateOutdated, why);
-        job.restored = Some(RestoreStage::Outdated);
+        job.restore.stage = Some(RestoreStage::Outdated);
         job.intent = Intent::Run;
         let cause = StopCause {
             failure: failure.clone(),
@@ -175,8 +174,8 @@ impl State {
 impl Job {
     /// Records the end of a task that began by removing the remains of the job's abandoned children.
     pub(super) fn forget_abandoned_children(&mut self) {
-        if !self.abandoned_children.is_empty() {
-            self.abandoned_children.clear();
+        if !self.restore.abandoned_children.is_empty() {
+            self.restore.abandoned_children.clear();
             self.revision += 1;
         }
     }
@@ -184,7 +183,7 @@ impl Job {
     /// Returns the active side. For a restored job that may have missed a cutover, that is the side
     /// that the databases have shown, if any.
     pub fn known_active_side(&self) -> Option<Side> {
-        let is_uncertain = self.restored.is_some() && self.spec.follow == FollowMode::Live;
+        let is_uncertain = self.restore.stage.is_some() && self.spec.follow == FollowMode::Live;
         match self.kind.cutover() {
             Some(cutover) if is_uncertain => cutover.observed_side,
             _ => Some(self.active_side()),
@@ -214,7 +213,7 @@ impl Job {
 
     /// Rejects a request that would make a restored job act on unchecked or outdated state.
     pub(super) fn check_restored_intent(&self, intent: Intent) -> Result<(), Rejected> {
-        match (&self.restored, intent, self.failure()) {
+        match (&self.restore.stage, intent, self.failure()) {
             (Some(RestoreStage::Unchecked { .. }), Intent::Cancel, _) => Err(Rejected::WrongState(
                 "the restored job has not been compared with its databases yet; start a worker, and resume the job if \
                  it has failed"
@@ -228,7 +227,8 @@ impl Job {
     /// Rejects any other request for a restored job that is unchecked or outdated.
     pub(super) fn check_reconciled(&self) -> Result<(), Rejected> {
         let what = "the job was restored from a snapshot and is not known to match its databases";
-        self.restored
+        self.restore
+            .stage
             .as_ref()
             .map_or(Ok(()), |_| Err(Rejected::WrongState(what.to_owned())))
     }
@@ -263,7 +263,7 @@ impl Job {
         {
             "partitions were committed after the snapshot was saved, and this job cannot verify them"
         } else if self.has_unknown_cdc_task(records)
-            && (!self.is_verifiable() || self.has_firing_triggers() || self.spec.reverse.is_some())
+            && (!self.is_verifiable() || self.has_firing_triggers() || self.spec.is_reverse())
         {
             "replication was reconfigured after the snapshot was saved"
         } else {
@@ -344,7 +344,7 @@ impl Job {
             totals.bytes += loaded.bytes;
             totals.digest += loaded.digest;
             // Without write counters, the job reads the source again and compares the digests.
-            self.mark = None;
+            self.copy.write_counters = None;
         }
     }
 }

@@ -96,7 +96,7 @@ impl State {
     fn free_leases(&mut self, id: JobId, worker: WorkerId) -> u32 {
         let now = self.now;
         let job = self.jobs.get_mut(&id).expect("the job id was just listed");
-        job.early.forget_read_backs();
+        job.copy.early.forget_read_backs();
         let durable = job
             .plan
             .as_ref()

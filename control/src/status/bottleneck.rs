@@ -124,11 +124,13 @@ pub(crate) fn describe_bottleneck(
 /// Describes why a started job, its reload or its reverse replication is queued.
 pub(super) fn describe_queued_work(state: &State, id: JobId, view: &ClusterView) -> Option<String> {
     let jobs = state.active_jobs();
-    jobs.filter(|(other, job)| job.parent() == Some(id) || (*other == id && job.plan.is_some()))
-        .find_map(|(other, job)| {
-            let queued = queue_status(state, other, view)?;
-            Some(format!("job {} is {queued}", job.spec.name))
-        })
+    jobs.filter(|(other, job)| {
+        job.spec.parent() == Some(id) || (*other == id && job.plan.is_some())
+    })
+    .find_map(|(other, job)| {
+        let queued = queue_status(state, other, view)?;
+        Some(format!("job {} is {queued}", job.spec.name))
+    })
 }
 
 /// Describes why the job runs no more bulk work units at once.

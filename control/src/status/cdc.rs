@@ -100,7 +100,7 @@ impl FollowStatus {
 /// Estimates the lag of a job in the phase Following that reports none, as the time since its target
 /// was last known to be current. A leader that never saw a report counts from when CDC stopped.
 pub fn estimated_lag_ms(id: JobId, job: &Job, view: &ClusterView) -> Option<u64> {
-    if job.phase() != Phase::Following || job.is_resyncing() {
+    if job.phase() != Phase::Following || job.syncs.is_running() {
         return None;
     }
     let stopped_at = match unfinished_cdc_task(job).map(|(_, task)| &task.stage) {
@@ -141,7 +141,8 @@ pub fn follow_status(id: JobId, job: &Job, view: Option<&ClusterView>) -> Option
     let (read_per_second, applied_per_second) =
         seen.map(CdcProgressHistory::rates).unwrap_or_default();
     let recorded = job
-        .followed
+        .cdc
+        .checkpoint
         .as_ref()
         .map(|checkpoint| checkpoint.position.to_string());
     let reported = progress.map(|p| p.position.clone());
@@ -151,7 +152,7 @@ pub fn follow_status(id: JobId, job: &Job, view: Option<&ClusterView>) -> Option
     let estimated_lag = || view.filter(|_| waits)?.lag_since(id);
     let stage = cdc_stage(job);
     // During a resync the target is not behind the source by some time, but differs from it.
-    let is_comparable = !job.is_resyncing();
+    let is_comparable = !job.syncs.is_running();
     // The replay after the initial copy may have no changes left to read while the target still
     // lacks its keys.
     let in_sync =
@@ -159,7 +160,11 @@ pub fn follow_status(id: JobId, job: &Job, view: Option<&ClusterView>) -> Option
     Some(FollowStatus {
         mode,
         stage,
-        secured_position: job.secured.as_ref().map(|start| start.position.to_string()),
+        secured_position: job
+            .cdc
+            .start
+            .as_ref()
+            .map(|start| start.position.to_string()),
         position: reported
             .filter(|reported| !reported.is_empty())
             .or(recorded),
@@ -179,7 +184,7 @@ pub fn follow_status(id: JobId, job: &Job, view: Option<&ClusterView>) -> Option
         caught_up_since_ms: seen
             .and_then(|seen| seen.caught_up_since)
             .filter(|_| is_comparable),
-        completing: job.complete,
+        completing: job.cdc.is_completing,
         warning: progress.and_then(|p| Some(p.warning.as_ref()?.to_string())),
         resync: job.resync_status().map(ResyncProgress::from),
         source_failovers: job.spec.source_failovers,
@@ -228,7 +233,7 @@ fn cdc_stage(job: &Job) -> FollowStage {
         TaskKind::Follow { to, .. } => *to,
         _ => CdcStopPoint::Open,
     });
-    match (to, &job.secured) {
+    match (to, &job.cdc.start) {
         (Some(CdcStopPoint::EndOfCopy), _) => FollowStage::Replaying,
         (Some(CdcStopPoint::Open | CdcStopPoint::BeforeCutover), _) => FollowStage::Following,
         (Some(CdcStopPoint::Now), _) => FollowStage::Finishing,
@@ -258,7 +263,7 @@ pub(super) fn suspended_table_notes(job: &Job) -> Vec<String> {
             continue;
         }
         let table = table.source.full_name();
-        let state = match (job.table_phase(*no), job.reloads.failed.get(&table)) {
+        let state = match (job.table_phase(*no), job.cdc.reloads.failed.get(&table)) {
             (TablePhase::Stale(_), _) => "awaits a sync".to_owned(),
             (TablePhase::Excluded, _) => {
                 let keys = foreign_key_advice(plan, &plan.table(*no).target);
@@ -310,7 +315,8 @@ fn add_failed_reload_notes(job: &Job, plan: &Plan, notes: &mut Vec<String>) {
         .map(|(_, table)| table.source.full_name())
         .collect();
     let has_note = |table: &String| suspended.contains(table) || job.tables.new.contains(table);
-    for (table, failure) in { job.reloads.failed.iter() }.filter(|(table, _)| !has_note(table)) {
+    for (table, failure) in { job.cdc.reloads.failed.iter() }.filter(|(table, _)| !has_note(table))
+    {
         let why = &failure.what;
         notes.push(format!(
             "{table} could not be reloaded and is unchanged on the target: {why}"
@@ -348,15 +354,15 @@ fn kept_table_note(job: &Job, table: &TablePlan) -> String {
 fn new_table_note(job: &Job, table: &str) -> String {
     let is_added =
         job.spec.has_added_tables && job.spec.include.iter().any(|pattern| pattern == table);
-    if is_added && !job.reloads.failed.contains_key(table) {
+    if is_added && !job.cdc.reloads.failed.contains_key(table) {
         return format!("{table} was added to the job and is not copied yet");
     }
-    let state = match job.reloads.failed.get(table) {
+    let state = match job.cdc.reloads.failed.get(table) {
         Some(failure) => format!("could not be copied: {}", failure.what),
         None => "is not copied".to_owned(),
     };
     let command = job.retry_reload_action(table).render(RunMode::Cluster);
-    let remedy = if let Some(failure) = job.reloads.failed.get(table) {
+    let remedy = if let Some(failure) = job.cdc.reloads.failed.get(table) {
         format!("{}, then run `{command}`", reload_advice(table, failure))
     } else if job.spec.drift == DriftMode::Apply {
         "the job will copy it automatically".to_owned()

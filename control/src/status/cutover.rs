@@ -84,7 +84,7 @@ pub fn cutover_status(
     job: &Job,
     view: Option<&ClusterView>,
 ) -> Option<CutoverStatus> {
-    let cutover = job.attempt().filter(|_| job.restored.is_none())?;
+    let cutover = job.attempt().filter(|_| job.restore.stage.is_none())?;
     Some(attempt_status(state, id, (job, cutover), view))
 }
 
@@ -147,7 +147,7 @@ fn retried_failure(
     job: &Job,
     cutover: &CutoverAttempt,
 ) -> Option<Failure> {
-    if !job.is_cutting_over() && !job.complete {
+    if !job.is_cutting_over() && !job.cdc.is_completing {
         return None;
     }
     // Of the running tasks, consider only cutover steps: the CDC task's last failure may be long
@@ -282,7 +282,7 @@ fn reverse_warnings(job: &Job, reverse: &Job, is_stopped: bool) -> Vec<String> {
             job.command_name()
         )
     });
-    let failed = reverse.reloads.failed.iter().map(|(table, why)| {
+    let failed = reverse.cdc.reloads.failed.iter().map(|(table, why)| {
         if why.code == Code::NoTableMatches {
             return format!("{table} could not be reloaded: {}", why.what);
         }

@@ -491,7 +491,7 @@ pub fn job_status(state: &State, id: JobId, job: &Job, view: Option<&ClusterView
         rows_estimated: sum(|t| t.rows_estimated),
         bytes_estimated: sum(|t| t.bytes_estimated),
         verified: job.phase() == Phase::Completed && tables.iter().all(|t| t.verified || t.gone),
-        source_proof: job.source_proof,
+        source_proof: job.copy.consistency,
         limited_by: throttle::describe_throttling(state, job, throttle.as_deref(), now)
             .or_else(|| bottleneck::describe_queued_work(state, id, view?))
             .or_else(|| cdc::cdc_bottleneck(state, (id, job), follow.as_deref()))

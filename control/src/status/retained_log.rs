@@ -13,7 +13,7 @@ const TURN_MS: u64 = 30_000;
 
 fn is_measured(job: &Job) -> bool {
     job.phase() == Phase::Failed
-        && job.secured.is_some()
+        && job.cdc.start.is_some()
         && { job.spec.source.engine() }.is_some_and(|engine| engine.facts().kept.is_some() && !engine.facts().is_file)
         // Repeated logins with a wrong password could lock the account.
         && job.failure().iter().all(|failure| failure.code != Code::AccessDenied)

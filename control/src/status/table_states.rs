@@ -87,7 +87,7 @@ fn shown_inventory(job: &Job) -> Inventory {
 
 /// Returns the state of each table of a migration or, after a cutover, of its reverse replication.
 pub fn table_states(state: &State, id: JobId) -> BTreeMap<String, TableStateStatus> {
-    let Some(job) = state.job(id).filter(|job| job.spec.purpose.is_migration()) else {
+    let Some(job) = state.job(id).filter(|job| job.spec.moves_rows()) else {
         return BTreeMap::new();
     };
     let stream = state
@@ -125,11 +125,11 @@ impl JobStatus {
         self.inventory = shown_inventory(job);
         self.table_states = table_states(state, id);
         self.add_change_counts(state, id, view);
-        if job.spec.purpose.is_migration() {
+        if job.spec.moves_rows() {
             self.has_failed_back = job.active_side().is_source() && job.reverse_job().is_some();
-            self.table_changes = job.alterations.counts;
+            self.table_changes = job.cdc.alterations.counts;
             if let Some((_, reverse)) = state.stream_of(id).filter(|(stream, _)| *stream != id) {
-                self.table_changes.merge(reverse.alterations.counts);
+                self.table_changes.merge(reverse.cdc.alterations.counts);
             }
         }
         JobStatus {

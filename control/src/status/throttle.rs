@@ -45,7 +45,7 @@ pub(crate) fn throttle_status(
             view.throttles.gate(state, id),
         ),
         None => {
-            let known = job.throttled.as_ref();
+            let known = job.monitoring.throttled.as_ref();
             (
                 known.map_or_else(Vec::new, |known| known.reasons.clone()),
                 SchedulingLimits::default(),

@@ -15,7 +15,7 @@ const NAME_MAX: usize = 64;
 /// only to copying. A job that loads existing tables of another engine is not responsible for their
 /// schema.
 pub fn to_verify_spec(spec: JobSpec, mut options: VerifyOptions) -> JobSpec {
-    let loads_existing_tables = spec.purpose.is_migration()
+    let loads_existing_tables = spec.moves_rows()
         && !spec.makes_tables()
         && !spec.has_rows()
         && spec.source.engine() != spec.target.engine();

@@ -41,7 +41,7 @@ pub(super) fn verification_basis(
     // A backup cannot stop writes, so a table outside the change log is as of its own read.
     let is_unlogged =
         |plan: &Plan| plan.target.archive.is_some() && plan.log_gap(plan.table(table)).is_some();
-    match job.source_proof {
+    match job.copy.consistency {
         CopyConsistency::Replayed if job.plan.as_deref().is_some_and(is_unlogged) => {
             VerificationBasis::AsCopied
         }
@@ -143,7 +143,7 @@ pub(super) fn job_notes(state: &State, job: &Job) -> Vec<String> {
                 "{name}: not verified: the table lacks any changes since its last sync"
             );
         }
-        if job.attempt().is_some() && job.unconfirmed.is_empty() {
+        if job.attempt().is_some() && job.verification.unconfirmed.is_empty() {
             let name = table.source.full_name();
             return format!("{name}: not verified: it was not compared at the last cutover");
         }
@@ -162,13 +162,13 @@ pub(super) fn job_notes(state: &State, job: &Job) -> Vec<String> {
     }
     if let Some(plan) = job.plan.as_ref().filter(|_| !job.is_followed()) {
         let note = "generated values were NOT compared in rows that the source has changed since";
-        let names = plan.source_names(job.unconfirmed.iter().copied());
+        let names = plan.source_names(job.verification.unconfirmed.iter().copied());
         notes.extend(names.iter().map(|name| format!("{name}: {note}")));
     }
     if job.spec.is_sharded()
         && job.reverse_job().is_some()
         && job.is_group_member()
-        && job.complete
+        && job.cdc.is_completing
         && job.active_side().is_source()
     {
         let note = "completion stops each shard at its own moment: a row that changes its shard \
@@ -179,9 +179,9 @@ pub(super) fn job_notes(state: &State, job: &Job) -> Vec<String> {
     notes.extend(inexact_generated_notes(job));
     notes.extend(job.inconsistency_notes());
     notes.extend(job.ported_objects().filter_map(|object| object.note()));
-    notes.extend(job.noted.values().flatten().cloned());
+    notes.extend(job.notes.tables.values().flatten().cloned());
     job.add_late_notes(&mut notes);
-    notes.extend(job.dropped_foreign_keys.iter().map(|key| {
+    notes.extend(job.notes.dropped_foreign_keys.iter().map(|key| {
         format!("a reload dropped the target's foreign key {key}: add it again if it is needed")
     }));
     notes.extend(drift_notes(job));
@@ -201,7 +201,8 @@ pub(super) fn job_notes(state: &State, job: &Job) -> Vec<String> {
 /// Omits the objects that a running cutover is about to create or update.
 fn drift_notes(job: &Job) -> Vec<String> {
     let plan = job.plan.as_deref().filter(|_| job.is_cutting_over());
-    job.changed
+    job.verification
+        .schema_changes
         .iter()
         .filter(|change| plan.is_none_or(|plan| !is_fixed_by_revision(change, plan, &job.spec)))
         .map(schema_drift_and_failures::drift_note)

@@ -69,7 +69,7 @@ pub(super) fn verify_status(job: &Job) -> Option<VerifyStatus> {
 /// attempt.
 pub fn has_differences(job: &Job) -> bool {
     let failure = match job.phase() {
-        Phase::Completed if job.spec.purpose.is_migration() => None,
+        Phase::Completed if job.spec.moves_rows() => None,
         Phase::Completed => return completed_exit_code(job) == Code::Differences.exit(),
         Phase::Failed => job.failure(),
         Phase::Cancelled => None,
@@ -111,7 +111,7 @@ fn total_counts(job: &Job) -> DifferenceCounts {
 
 /// Returns the exit status of a completed job, determined by its most severe verification result.
 pub(super) fn completed_exit_code(job: &Job) -> u8 {
-    if job.spec.purpose.is_migration() {
+    if job.spec.moves_rows() {
         // Without CDC, appended rows stay unverified if the source has changed. A cutover has its own
         // verification.
         let skipped = job.spec.verify == VerifyMode::Full

@@ -197,9 +197,9 @@ pub(crate) enum TurnPriority {
 
 impl TurnPriority {
     pub(crate) fn for_job(job: &Job) -> TurnPriority {
-        if job.spec.reload.is_some() || job.verified_cdc_job().is_some() {
+        if job.spec.is_reload() || job.verified_cdc_job().is_some() {
             TurnPriority::Maintenance
-        } else if is_replicating(job) || is_completing(job) || job.spec.reverse.is_some() {
+        } else if is_replicating(job) || is_completing(job) || job.spec.is_reverse() {
             TurnPriority::Urgent
         } else {
             TurnPriority::Bulk
@@ -273,7 +273,7 @@ impl<'a> ConnectionLedger<'a> {
         };
         for (id, job) in state.jobs() {
             let uses = ledger.uses(id);
-            let is_cutting_over = job.parent().is_none() && state.is_waited_for(id);
+            let is_cutting_over = !job.spec.has_parent() && state.is_waited_for(id);
             let turn =
                 is_cutting_over || runs_work(job) || uses.iter().any(|(_, used)| used.is_working());
             let stream = state.holds_reservation(id);
@@ -286,7 +286,7 @@ impl<'a> ConnectionLedger<'a> {
                 && job.units.leased_tasks().next().is_some();
             for limit in uses.into_iter().flat_map(|(_, used)| &used.limits) {
                 let bookings = ledger.bookings.entry(limit).or_default();
-                bookings.migrations.insert(job.parent().unwrap_or(id));
+                bookings.migrations.insert(job.spec.parent().unwrap_or(id));
                 bookings.suspended += i64::from(is_suspended);
             }
         }
@@ -434,7 +434,7 @@ impl<'a> ConnectionLedger<'a> {
         if priority == TurnPriority::Bulk {
             return self.take_bulk_turn(id, job);
         }
-        let is_reloading = job.spec.reload.is_some() && wants_to_work(job);
+        let is_reloading = job.spec.is_reload() && wants_to_work(job);
         let needs_turn = is_reloading
             || is_completing(job)
             || job.verified_cdc_job().is_some()
@@ -449,7 +449,7 @@ impl<'a> ConnectionLedger<'a> {
             let capacity = self.servers.capacities.get(limit);
             let fits = limit.1.is_replication()
                 || capacity.is_some_and(|capacity| needed <= capacity.confirmed)
-                || bookings.has_reserved_turn(priority, job.parent().unwrap_or(id));
+                || bookings.has_reserved_turn(priority, job.spec.parent().unwrap_or(id));
             if !fits {
                 bookings.must_yield |=
                     priority == TurnPriority::Urgent || !bookings.holders.contains_key(&priority);
@@ -630,7 +630,7 @@ impl<'a> ConnectionLedger<'a> {
             bookings.demand = bookings.demand.plus(demand);
             if claim.turn {
                 let holders = bookings.holders.entry(priority).or_default();
-                holders.insert(job.parent().unwrap_or(id));
+                holders.insert(job.spec.parent().unwrap_or(id));
             }
         }
         self.turns.extend(claim.turn.then_some(id));
@@ -724,7 +724,7 @@ fn switching_member(state: &State, id: JobId) -> Option<(JobId, JobId)> {
 }
 
 fn is_completing(job: &Job) -> bool {
-    job.complete && job.phase() >= Phase::Following
+    job.cdc.is_completing && job.phase() >= Phase::Following
 }
 
 /// Returns whether the next task of a job, apart from its stream, belongs to a table sync.
@@ -743,10 +743,10 @@ fn waits_for(job: &Job, scope: &LimitScope) -> bool {
     match scope {
         // In automatic mode, a job without a replication slot copies from a snapshot.
         LimitScope::ReplicationSlots | LimitScope::LogSenders => {
-            job.spec.follow != FollowMode::Auto && job.secured.is_none()
+            job.spec.follow != FollowMode::Auto && job.cdc.start.is_none()
         }
         // A reload gets its connections as maintenance.
-        _ => job.spec.reload.is_none(),
+        _ => !job.spec.is_reload(),
     }
 }
 
@@ -754,11 +754,11 @@ fn waits_for(job: &Job, scope: &LimitScope) -> bool {
 fn needs_slot(job: &Job, side: MonitoredSide, claim: Claim) -> bool {
     match (side, job.spec.follow) {
         (MonitoredSide::Target, _) => claim.stream && job.spec.cutover.reverse,
-        (_, FollowMode::Live) if job.spec.reload.is_none() => claim.stream,
+        (_, FollowMode::Live) if !job.spec.is_reload() => claim.stream,
         (_, FollowMode::Off) => false,
         // The last task of a job drops its slot.
-        _ if job.secured.is_some() => !job.phase().is_ended(),
+        _ if job.cdc.start.is_some() => !job.phase().is_ended(),
         _ if job.spec.since().is_some() => false,
-        _ => claim.turn && job.phase() <= Phase::Creating && job.spec.purpose.is_migration(),
+        _ => claim.turn && job.phase() <= Phase::Creating && job.spec.moves_rows(),
     }
 }

@@ -20,7 +20,7 @@ pub(super) fn group_shares(
             && (is_busy || job.intent == Intent::Run)
         {
             // A verification has its own limit.
-            let key = (&group.name, job.spec.purpose.is_migration());
+            let key = (&group.name, job.spec.moves_rows());
             groups.entry(key).or_default().push((id, is_busy));
         }
     }

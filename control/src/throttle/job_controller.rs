@@ -123,7 +123,11 @@ impl ThrottleController {
             return;
         };
         let (now, settings) = (inputs.now, &*job.spec.throttle);
-        let known = job.throttled.as_ref().filter(|_| inputs.is_first);
+        let known = job
+            .monitoring
+            .throttled
+            .as_ref()
+            .filter(|_| inputs.is_first);
         if let Some(known) = known {
             self.restore(now, settings, known);
         }

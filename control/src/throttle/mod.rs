@@ -69,7 +69,7 @@ pub struct ClusterThrottle {
 /// Returns the job whose limits apply to `id`: the parent job for a reload, otherwise the job
 /// itself.
 fn limiting_job(state: &State, id: JobId, job: &Job) -> JobId {
-    let parent = job.spec.reload.as_ref().map(|reload| reload.of);
+    let parent = job.spec.reloaded_job();
     let parent = parent.filter(|parent| {
         state
             .job(*parent)
@@ -207,7 +207,7 @@ impl ClusterThrottle {
             if !state.is_waited_for(id) {
                 directives.paces.extend(control.pace(id, worker));
             }
-            if job.spec.reload.is_none() {
+            if !job.spec.is_reload() {
                 directives.watches.extend(control.watch(id, job, worker));
             }
         }
@@ -254,7 +254,7 @@ impl ClusterThrottle {
             let job = state.job(*id)?;
             let lasts = |reason: &&ThrottleReason| now.since(reason.since_ms) >= RECORD_AFTER_MS;
             let reasons: Vec<ThrottleReason> = control.reasons().filter(lasts).cloned().collect();
-            let known = job.throttled.as_ref();
+            let known = job.monitoring.throttled.as_ref();
             let kinds = |reasons: &[ThrottleReason]| -> Vec<(Kind, bool)> {
                 reasons
                     .iter()

@@ -94,7 +94,7 @@ impl ServerUse {
                 .any(|(_, task)| task.kind.is_endless());
         self.streaming_since = streams.then_some(self.streaming_since.unwrap_or(now));
         let has_slot = side == MonitoredSide::Source
-            && job.secured.is_some()
+            && job.cdc.start.is_some()
             && ((job.phase() <= Phase::Following && job.ending().is_none())
                 || job.phase() == Phase::Failed);
         self.has_slot_since = has_slot.then_some(self.has_slot_since.unwrap_or(now));
@@ -245,7 +245,7 @@ fn counted_jobs(state: &State) -> impl Iterator<Item = (JobId, &Job)> {
 /// Returns whether several migrations use servers. Only a measurement shows whether those differ.
 pub(crate) fn has_several_migrations(state: &State) -> bool {
     counted_jobs(state)
-        .filter(|(_, job)| job.parent().is_none() && server_sides(job).next().is_some())
+        .filter(|(_, job)| !job.spec.has_parent() && server_sides(job).next().is_some())
         .nth(1)
         .is_some()
 }

@@ -240,7 +240,7 @@ impl World {
             if job.units.in_flight() > 0
                 || tasks.any(|(_, task)| !task.kind.is_endless() && !task.kind.is_background())
             {
-                let migration = job.spec.reverse.as_ref().map_or(id, |reverse| reverse.of);
+                let migration = job.spec.reversed_job().unwrap_or(id);
                 working.insert(migration, job.units.in_flight().max(1) as usize);
             }
         }
@@ -413,7 +413,7 @@ impl World {
                     "placement_follows_policy",
                 )?;
                 let spec = &self.job(id).spec;
-                let is_cdc = spec.follow == FollowMode::Live && spec.reverse.is_none();
+                let is_cdc = spec.follow == FollowMode::Live && !spec.is_reverse();
                 if is_cdc && self.admitted.insert(id) {
                     let restricted = self.admitted.intersection(&self.restricted).count();
                     let fits = self.admitted.len() <= self.model.state.slots() as usize;
@@ -545,7 +545,7 @@ fn simulate(seed: u64, bug: Option<InjectedBug>) -> Result<usize, &'static str> 
         }
         world.run(10)?;
         let mut jobs = world.model.state.jobs();
-        if jobs.all(|(_, job)| job.phase() == Phase::Completed || job.spec.reverse.is_some()) {
+        if jobs.all(|(_, job)| job.phase() == Phase::Completed || job.spec.is_reverse()) {
             return Ok(cutovers);
         }
     }

@@ -115,10 +115,8 @@ fn configure_repair(spec: &mut JobSpec) {
     };
     spec.target_mode = TargetMode::Append;
     spec.purpose = JobPurpose::Repair(RepairOptions {
-        dry_run: false,
-        rows_only: false,
-        only: Vec::new(),
         ranges: vec![range("orders"), range("users")],
+        ..RepairOptions::default()
     });
 }
 

@@ -415,7 +415,7 @@ fn a_late_write_to_an_idle_source_replaces_only_its_partition() {
     world.run_until(|job| job.phase() == Phase::Completed);
     assert!(world.target_matches(&world.history[2]));
     assert_eq!(
-        (world.job().source_proof, world.job().units.redone()),
+        (world.job().copy.consistency, world.job().units.redone()),
         (CopyConsistency::Unmoved, 1)
     );
 }

@@ -791,5 +791,5 @@ fn disabled_safeguards_outlast_an_amendment_and_reach_no_reload() {
 
     cluster.reload("users");
     let reload = spec_of(&cluster, JobId(2));
-    assert!(reload.reload.is_some() && reload.overrides.is_default());
+    assert!(reload.is_reload() && reload.overrides.is_default());
 }

@@ -81,7 +81,7 @@ impl Simulation {
     pub fn trigger_incidents(&mut self, stages: &[JobStage]) {
         let has_position =
             self.cluster.state.jobs().any(|(_, job)| {
-                job.stage >= control::state::Stage::Copying && job.secured.is_some()
+                job.stage >= control::state::Stage::Copying && job.cdc.start.is_some()
             });
         let is_reached = |stage: &mut JobStage| has_position && stages.contains(stage);
         if self.incidents.stage.take_if(is_reached).is_some() {

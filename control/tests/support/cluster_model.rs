@@ -236,7 +236,7 @@ impl ClusterModel {
                 catalog.log = self.log.clone();
                 let mut spec = JobSpec::new("asked", endpoint("sqlite:a"), endpoint("sqlite:b"));
                 (self.configure)(&mut spec);
-                if !spec.purpose.is_migration() {
+                if !spec.moves_rows() {
                     // The target's tables match those of the source.
                     let tables = catalog.tables.iter();
                     catalog.there = Some(Box::new(ExistingObjects {

@@ -15,7 +15,7 @@ pub(super) fn unfinished_members<'a>(state: &'a State, group: &str) -> Vec<(JobI
 
 /// Returns the group of a member, or of a member's reverse replication or table reload.
 pub(crate) fn owning_group(job: &Job) -> Option<&str> {
-    let group = job.group().filter(|_| job.spec.purpose.is_migration())?;
+    let group = job.group().filter(|_| job.spec.moves_rows())?;
     Some(&group.name)
 }
 

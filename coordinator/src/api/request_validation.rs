@@ -5,7 +5,7 @@
 
 use common::base::error_code::{Code, Failure};
 use common::base::id::JobUid;
-use common::spec::job::{JobPurpose, JobSpec};
+use common::spec::job::JobSpec;
 use common::transform::expression;
 use tonic::{Code as Grpc, Status};
 
@@ -26,7 +26,7 @@ pub(crate) fn decode_spec(field: &'static str, json: &[u8]) -> Result<Box<JobSpe
     check_size(json.len(), REPAIR_SPEC_BYTES_MAX)?;
     let spec: Box<JobSpec> = proto::from_json(field, json)
         .map_err(|error| invalid_request(Code::JobFile, error.to_string()))?;
-    if !matches!(spec.purpose, JobPurpose::Repair(_)) {
+    if spec.repair().is_none() {
         check_size(json.len(), SPEC_BYTES_MAX)?;
     }
     Ok(spec)
@@ -62,7 +62,7 @@ pub(crate) fn admit_spec(json: &[u8]) -> Result<Box<JobSpec>, Status> {
 /// Validates the inputs of a submitted job's run.
 fn admit_inputs(spec: &JobSpec) -> Result<(), Status> {
     // Workers use the uid in SQL statements.
-    let mut uids = spec.opposite_job.iter().chain(&spec.streaming_job);
+    let mut uids = spec.opposite_job.iter().chain(spec.streaming_job());
     let what = if uids.any(|uid| JobUid::parse(&uid.0).is_none()) {
         "a job uid must consist of 32 hexadecimal digits"
     } else if spec
@@ -81,7 +81,7 @@ fn admit_inputs(spec: &JobSpec) -> Result<(), Status> {
 /// verification or repair inherits the count from the job whose positions it reads.
 pub(crate) fn admit_submission(spec: &JobSpec) -> Result<(), Status> {
     admit_inputs(spec)?;
-    if spec.source_failovers == 0 || !spec.purpose.is_migration() {
+    if spec.source_failovers == 0 || !spec.moves_rows() {
         return Ok(());
     }
     let what = "source_failovers: is set by the coordinator and cannot be submitted";
@@ -146,7 +146,7 @@ mod tests {
         assert!(admit_submission(&spec).is_ok());
         spec.source_failovers = 1;
         assert!(admit_submission(&spec).is_err());
-        spec.purpose = JobPurpose::Verify(Default::default());
+        spec.purpose = common::spec::job::JobPurpose::Verify(Default::default());
         assert!(admit_submission(&spec).is_ok());
     }
 }

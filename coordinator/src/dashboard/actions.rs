@@ -268,7 +268,7 @@ impl Dashboard {
         let name = reverse.unwrap_or(job);
         let stream: Box<JobSummary> = self.read(caller, Query::Job(name.to_owned())).await?;
         let mut spec = self.read_spec(caller, name).await?;
-        if !spec.purpose.is_migration() {
+        if !spec.moves_rows() {
             return Err(invalid_request(
                 Code::Usage,
                 format!("job {job} is not a migration"),

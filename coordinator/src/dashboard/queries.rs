@@ -347,10 +347,9 @@ fn summarize(state: &State, view: &ClusterView, mut status: JobStatus) -> JobSum
     }
     let can_switch = |job: &&Job| matches!(job.phase(), Phase::Following | Phase::CutOver);
     let switchable = state.job(status.id).filter(can_switch);
-    let parent = state.job(status.id).and_then(|job| {
-        let reloads = job.spec.reload.as_ref().map(|reload| reload.of);
-        state.job(reloads.or(job.spec.reverse.as_ref().map(|reverse| reverse.of))?)
-    });
+    let parent = state
+        .job(status.id)
+        .and_then(|job| state.job(job.spec.parent()?));
     JobSummary {
         omissions,
         members: Vec::new(),

@@ -95,8 +95,8 @@ fn copy_progress(table: &TableStatus, verdict: Option<&TableVerdict>) -> (CopyPr
 /// Returns the later jobs that compare the databases of a migration, oldest first.
 pub(super) fn comparisons<'a>(state: &'a State, job: &'a Job) -> impl Iterator<Item = &'a Job> {
     state.jobs().map(|(_, other)| other).filter(move |other| {
-        job.spec.purpose.is_migration()
-            && !other.spec.purpose.is_migration()
+        job.spec.moves_rows()
+            && !other.spec.moves_rows()
             && other.submitted_at >= job.submitted_at
             && other.spec.source.url == job.spec.source.url
             && other.spec.target.url == job.spec.target.url
@@ -153,7 +153,7 @@ pub(super) fn is_switching(status: &JobStatus) -> bool {
 
 fn table_context(state: &State, status: &JobStatus) -> TableContext {
     let stream = state.stream_of(status.id);
-    let is_own = |job: &Job| job.spec.reload.is_none() && job.spec.reverse.is_none();
+    let is_own = |job: &Job| !job.spec.has_parent();
     let is_replicating = is_replicating(state, status);
     let is_copied = status.partitions.committed == status.partitions.total;
     let is_counted = status

@@ -70,7 +70,7 @@ impl ConditionMonitor {
                 continue;
             };
             for &event in &notify.events {
-                let sent_at = job.notified.get(&event).copied();
+                let sent_at = job.monitoring.notified.get(&event).copied();
                 let (name, condition) =
                     observe_group(event, state, job, view).unwrap_or_else(|| {
                         (
@@ -139,8 +139,7 @@ fn observe_group<'a>(
     job: &'a Job,
     view: &ClusterView,
 ) -> Option<(&'a str, Condition)> {
-    let is_running =
-        job.spec.purpose.is_migration() && job.spec.reload.is_none() && !job.phase().is_ended();
+    let is_running = job.spec.moves_rows() && !job.spec.is_reload() && !job.phase().is_ended();
     let group = job.group().filter(|_| is_running)?;
     let is_shared = match event {
         NotifyEvent::CaughtUp | NotifyEvent::Differences => true,
@@ -151,7 +150,7 @@ fn observe_group<'a>(
         return is_shared.then_some((group.name.as_str(), Condition::Unknown));
     }
     let members = state.group_members(&group.name).into_iter();
-    let peers = members.filter_map(|member| match job.spec.reverse {
+    let peers = members.filter_map(|member| match job.spec.reverse() {
         Some(_) => state.stream_of(member.0),
         None => Some(member),
     });
@@ -185,7 +184,7 @@ fn observe(
         _ if job.phase().is_ended() => None,
         NotifyEvent::Stalled => stall(state, id, job, view),
         // A table reload catches up as part of its own work.
-        NotifyEvent::CaughtUp if job.spec.reload.is_some() => None,
+        NotifyEvent::CaughtUp if job.spec.is_reload() => None,
         NotifyEvent::CaughtUp => follow().map(|follow| caught_up(job, &follow)),
         NotifyEvent::LowHeadroom => follow().and_then(|follow| low_headroom(&follow)),
     };
@@ -194,7 +193,7 @@ fn observe(
 
 fn failure(job: &Job) -> Option<Condition> {
     // A table reload that fails is cancelled, because it cannot be resumed.
-    let is_failed_reload = job.spec.reload.is_some() && job.phase() == Phase::Cancelled;
+    let is_failed_reload = job.spec.is_reload() && job.phase() == Phase::Cancelled;
     let failure = job.failure();
     let code = { failure.filter(|_| job.phase() == Phase::Failed || is_failed_reload) }?.code;
     let text = format!("has failed: [{code}] {}", code.title());
@@ -203,7 +202,7 @@ fn failure(job: &Job) -> Option<Condition> {
 
 fn unfit_rows(job: &Job) -> Option<Condition> {
     let text = "cannot replicate a row, which prevents a switch until the row is corrected";
-    (job.spec.reverse.is_some() && job.phase() == Phase::Following).then(|| {
+    (job.spec.is_reverse() && job.phase() == Phase::Following).then(|| {
         if job.has_unfit_tables() {
             Condition::Present(text.to_owned())
         } else {

@@ -73,22 +73,24 @@ mod tests {
     fn the_live_types_read_every_moved_field() {
         let inputs = json!({
             "overrides": {"allow_mass_delete": true, "no_save_rows": true, "trust_source": true},
-            "opposite_job": "a", "preview": "adoption", "shared_tables": ["orders"],
+            "opposite_job": "a", "shared_tables": ["orders"],
             "knows_cdc_job": true, "streaming_job": "b", "repairs_schema": true,
             "group": {"name": "all", "index": 0, "members": ["shop"], "kind": {"server": {}}},
             "merged_sources": [{"url": "sqlite:c"}],
         });
         let mut extension = inputs.clone();
         extension["abandoned_children"] = json!([{"start": 2, "end": 5}]);
-        let spec =
-            json!({"name": "shop", "source": {"url": "sqlite:a"}, "target": {"url": "sqlite:b"}});
+        let spec = json!({
+            "name": "shop", "source": {"url": "sqlite:a"}, "target": {"url": "sqlite:b"},
+            "purpose": {"repair": {"dry_run": false, "ranges": []}},
+        });
         let new = migrated(&json!({
             "jobs": {"1": {"spec": spec, "extension": extension}},
             "credentials_extension": {"revoked_users": ["ann"]},
         }));
         let job = &new["jobs"]["1"];
         assert_eq!(job["abandoned_children"], extension["abandoned_children"]);
-        let spec: JobSpec = serde_json::from_value(job["spec"].clone()).unwrap();
+        let spec: JobSpec = common::stored::from_json(job["spec"].to_string().as_bytes()).unwrap();
         let read = scalars("", &json!(spec));
         for input in scalars("", &inputs) {
             assert!(read.contains(&input), "{input} was lost");

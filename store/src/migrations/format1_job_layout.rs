@@ -1,33 +1,65 @@
-//! Gathers the fields of a job that describe its kind, its end and its work units. The steps that read those
-//! fields come earlier, and use the names of format 1.
+//! Gathers the fields of a job by its kind, its end, its work units and its subsystems. The steps that read
+//! those fields come earlier, and use the names of format 1.
 
 use rmpv::Value;
 
 use common::archive::is_archive;
-use common::stored::document::{Document, Edit, entries};
+use common::stored::document::{Document, Edit, entries, entry};
+
+/// The old name of each field, the struct that now has it, and its name there.
+const MOVED_FIELDS: [(&str, &str, &str); 36] = [
+    ("partitions", "units", "partitions"),
+    ("tasks", "units", "tasks"),
+    ("cuts", "units", "splits"),
+    ("redone", "units", "redone"),
+    ("mark", "copy", "write_counters"),
+    ("source_proof", "copy", "consistency"),
+    ("snapshot", "copy", "snapshot"),
+    ("early", "copy", "early"),
+    ("secured", "cdc", "start"),
+    ("followed", "cdc", "checkpoint"),
+    ("failover", "cdc", "failover"),
+    ("complete", "cdc", "is_completing"),
+    ("waits", "cdc", "is_on_hold"),
+    ("closely", "cdc", "checkpoints_when_idle"),
+    ("alterations", "cdc", "alterations"),
+    ("reloads", "cdc", "reloads"),
+    ("resync", "syncs", "latest"),
+    ("sync_queue", "syncs", "queue"),
+    ("rewrite", "syncs", "rewrite"),
+    ("comparison_splits", "verification", "splits"),
+    ("nulls", "verification", "nulls"),
+    ("unconfirmed", "verification", "unconfirmed"),
+    ("replay_worker", "verification", "replay_worker"),
+    ("changed", "verification", "schema_changes"),
+    ("unmoved", "verification", "unwritten"),
+    ("table_share", "verification", "table_share"),
+    ("servers", "servers", "expected"),
+    ("changed_hosts", "servers", "changed_hosts"),
+    ("outage", "servers", "outage"),
+    ("noted", "notes", "tables"),
+    ("dropped_foreign_keys", "notes", "dropped_foreign_keys"),
+    ("late_items", "notes", "late_items"),
+    ("throttled", "monitoring", "throttled"),
+    ("notified", "monitoring", "notified"),
+    ("restored", "restore", "stage"),
+    ("abandoned_children", "restore", "abandoned_children"),
+];
 
 pub(super) fn migrate_job(job: &mut Document) {
-    rename(job, "waits", "is_on_hold");
-    rename(job, "closely", "checkpoints_when_idle");
     for task in job.list("tasks") {
         if let Some(follow) = task.field("kind").and_then(|kind| kind.field("follow")) {
             rename(follow, "closely", "checkpoints_when_idle");
         }
     }
-    let mut units = Value::Nil;
-    for (old, new) in [
-        ("partitions", "partitions"),
-        ("tasks", "tasks"),
-        ("cuts", "splits"),
-        ("redone", "redone"),
-    ] {
-        if let Some(value) = job.take_field(old) {
-            units.set_field(new, value);
-        }
-    }
-    job.set_field("units", units);
     separate_stage_and_run(job);
     gather_kind(job);
+    let moved = MOVED_FIELDS.map(|(old, ..)| job.take_field(old));
+    for ((_, owner, name), value) in MOVED_FIELDS.into_iter().zip(moved) {
+        if let Some(value) = value {
+            entry(entries(job), owner.into()).set_field(name, value);
+        }
+    }
 }
 
 /// Every job had the fields of all kinds, and its kind followed from its options.

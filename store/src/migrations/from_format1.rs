@@ -13,7 +13,9 @@ pub(super) fn migrate(state: &mut Document) {
         format1_scheduling::migrate_job(job);
         format1_job_values::migrate_job(job);
         format1_tables::migrate_job(job);
-        format1_job_layout::migrate_job(job);
     }
     format1_extensions::migrate(state);
+    for job in state.list("jobs") {
+        format1_job_layout::migrate_job(job);
+    }
 }

@@ -150,7 +150,7 @@ fn assert_job_is_kept(old: &Value, job: &Job, place: &str) {
     assert_kept(&old["ending"], &job.ending(), place);
     assert_kept(&old["failure"], &job.failure(), place);
     assert_kept(&old["totals"], &job.totals, place);
-    assert_kept(&old["secured"], &job.secured, place);
+    assert_kept(&old["secured"], &job.cdc.start, place);
     // The range tasks of earlier releases wrote the rows, which a sync must do now.
     let is_old_repair = old["phase"] == "Repairing".into()
         && old["ending"].is_nil()

@@ -68,10 +68,9 @@ fn must_complete(job: &Job) -> bool {
         .units
         .tasks()
         .any(|(_, task)| task.kind == TaskKind::Reconcile);
-    job.spec.reload.is_none()
-        && job.spec.reverse.is_none()
+    !job.spec.has_parent()
         && job.intent != Intent::Cancel
-        && job.reloads.failed.is_empty()
+        && job.cdc.reloads.failed.is_empty()
         && !is_restored
 }
 
@@ -88,7 +87,9 @@ fn act_as_operator(model: &mut ClusterModel, resumed: &mut BTreeSet<JobId>) {
             Some((CutoverStep::Nearing, round)) => Command::StopWrites { job: id, round },
             Some((CutoverStep::Closing, _)) => Command::StoppedByHand { job: id },
             Some((CutoverStep::Ready, round)) => Command::SwitchAuthority { job: id, round },
-            None if matches!(job.phase(), Phase::Following | Phase::CutOver) && !job.complete => {
+            None if matches!(job.phase(), Phase::Following | Phase::CutOver)
+                && !job.cdc.is_completing =>
+            {
                 let lift = false;
                 Command::Complete { job: id, lift }
             }
@@ -190,7 +191,7 @@ fn task_result(model: &ClusterModel, job: &Job, lease: Lease, task: &TaskKind) -
         }
         TaskKind::Resync(step) if step.part().is_none() => sync_result(job, lease, step),
         TaskKind::Snapshot(step) => snapshot_result(job, step),
-        TaskKind::Repair { .. } if job.spec.purpose.is_migration() => TaskResult::Done,
+        TaskKind::Repair { .. } if job.spec.moves_rows() => TaskResult::Done,
         TaskKind::Reconcile => TaskResult::Reconciled(Box::default()),
         TaskKind::Catalogue { .. } => TaskResult::Surveyed(Default::default()),
         task => model.task_result(task, true),
@@ -200,11 +201,10 @@ fn task_result(model: &ClusterModel, job: &Job, lease: Lease, task: &TaskKind) -
 /// A child job finds the tables of its parent, and any that the parent has not planned yet.
 fn catalog(state: &State, job: &Job) -> Catalog {
     let mut catalog = cluster_model::catalog(true);
-    let reloaded = job.spec.reload.as_ref().map(|reload| reload.of);
-    let parent = reloaded.or(job.spec.reverse.as_ref().map(|reverse| reverse.of));
+    let parent = job.spec.parent();
     if let Some(plan) = parent.and_then(|id| state.job(id)?.plan.as_ref()) {
         let mut tables = Vec::from_iter(plan.tables.iter().map(|table| table.source.clone()));
-        for name in job.spec.include.iter().filter(|_| reloaded.is_some()) {
+        for name in job.spec.include.iter().filter(|_| job.spec.is_reload()) {
             if tables.iter().all(|table| table.name != *name) {
                 tables.push(cluster_model::schema(name, 1 << 10));
             }
@@ -221,7 +221,7 @@ fn catalog(state: &State, job: &Job) -> Catalog {
         );
     }
     catalog.log = Some(CdcAvailability::Usable);
-    catalog.there = (!job.spec.purpose.is_migration()).then(|| {
+    catalog.there = (!job.spec.moves_rows()).then(|| {
         Box::new(ExistingObjects {
             tables: Vec::from_iter(catalog.tables.iter().map(|table| table.schema.clone())),
             objects: Vec::new(),
@@ -232,9 +232,10 @@ fn catalog(state: &State, job: &Job) -> Catalog {
 
 /// The source is idle, so the target stays at the last position that the job knows.
 fn checkpoint(job: &Job) -> Checkpoint {
-    let mut checkpoint = job.followed.clone().unwrap_or_else(|| Checkpoint {
+    let mut checkpoint = job.cdc.checkpoint.clone().unwrap_or_else(|| Checkpoint {
         position: job
-            .secured
+            .cdc
+            .start
             .clone()
             .map(|secured| secured.position)
             .unwrap_or_default(),

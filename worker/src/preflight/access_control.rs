@@ -130,7 +130,7 @@ impl AccessMigration<'_> {
             gaps => gaps?,
         };
         let found = format!("the new side lacks: {}", describe(&gaps));
-        let fix = if self.spec.reverse.is_some() {
+        let fix = if self.spec.is_reverse() {
             "-- apply only the changes that you made since the last switch; the other differences \
              exist because the job never migrated owners and privileges"
         } else {
@@ -250,7 +250,7 @@ fn before_tables(mut rules: Vec<AccessRule>) -> Vec<AccessRule> {
 }
 
 fn creates_accounts(spec: &JobSpec) -> bool {
-    spec.purpose.is_migration() && spec.reload.is_none() && (spec.adopt || !spec.has_rows())
+    spec.is_users_copy() && (spec.adopt || !spec.has_rows())
 }
 
 fn describe(gaps: &[AccessGap]) -> String {

@@ -95,8 +95,8 @@ pub(super) fn check_behavior(spec: &JobSpec, planned: &PlannedCatalog<'_>) -> Op
     let keeps_types = catalog.source.engine == catalog.target.engine
         && spec.casts.is_empty()
         && spec.rules.is_empty();
-    let is_internal = spec.reload.is_some() || spec.reverse.is_some();
-    if keeps_types || is_internal || !spec.purpose.is_migration() || spec.target.is_archive() {
+
+    if keeps_types || !spec.loads_live_database() {
         return None;
     }
     let decisions = find_open_decisions(spec, &*planned.plan()?);

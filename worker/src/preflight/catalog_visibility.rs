@@ -23,7 +23,7 @@ pub(crate) async fn check(
         Err(error) => return Some(check_not_run(NAME, scope, error)),
     };
     let subjects = Vec::from_iter(hidden.iter().map(|item| item.subject.as_str())).join(", ");
-    let is_itemized = spec.purpose.is_migration() && hidden.iter().all(|item| item.is_itemized);
+    let is_itemized = spec.moves_rows() && hidden.iter().all(|item| item.is_itemized);
     let mut fixes = hidden.into_iter().map(|item| item.fix);
     let impact = "objects that the account cannot see are neither copied nor compared";
     let check = NotVisible::new(subjects, fixes.next()?).warning(NAME, scope, impact);

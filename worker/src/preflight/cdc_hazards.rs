@@ -20,9 +20,9 @@ use crate::task::inspect::planned_catalog::PlannedCatalog;
 pub(super) fn is_required(spec: &JobSpec) -> bool {
     let is_exposed = spec.follow == FollowMode::Live
         && (!spec.rules.is_empty() || keeps_tables(spec) || may_expect_reverse_ddl(spec));
-    spec.purpose.is_migration()
+    spec.moves_rows()
         && spec.staging().is_none()
-        && spec.reverse.is_none()
+        && !spec.is_reverse()
         && match spec.target.is_archive() {
             true => spec.has_filters(),
             false => spec.shares_tables() || is_exposed,

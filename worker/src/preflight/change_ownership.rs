@@ -17,7 +17,7 @@ use crate::task::inspect::planned_catalog::PlannedCatalog;
 const NAME: &str = "old-rows";
 
 pub(super) fn is_required(spec: &JobSpec) -> bool {
-    spec.purpose.is_migration() && spec.has_filters() && (spec.shares_tables() || spec.has_rows())
+    spec.moves_rows() && spec.has_filters() && (spec.shares_tables() || spec.has_rows())
 }
 
 /// Returns a check if the change log lacks such old rows, and records in `planned` that CDC is

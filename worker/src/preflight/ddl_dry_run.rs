@@ -47,10 +47,7 @@ fn changes_storage_engine<'a>(
 }
 
 fn creates_tables(spec: &JobSpec, to: &EndpointFacts) -> bool {
-    spec.purpose.is_migration()
-        && spec.reload.is_none()
-        && spec.makes_tables()
-        && to.archive.is_none()
+    spec.is_users_copy() && spec.makes_tables() && to.archive.is_none()
 }
 
 /// Tests the planned DDL on the target. Returns `None` if no test is needed or possible, or if

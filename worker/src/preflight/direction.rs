@@ -13,8 +13,7 @@ use super::same_database;
 /// Returns whether the job needs the check. An adoption or a repair `rewrites` rows.
 pub(crate) fn applies(spec: &JobSpec, rewrites: bool) -> bool {
     let is_exempt = spec.overwrite_active_target
-        || spec.reload.is_some()
-        || spec.reverse.is_some()
+        || spec.has_parent()
         || spec.source.is_archive()
         || spec.target.is_archive();
     !is_exempt && (rewrites || spec.is_destructive())

@@ -11,7 +11,7 @@ use connector_base::shared::preflight::check_result_builders::format_name_list;
 
 pub(super) fn check(spec: &JobSpec, tables: &[TableSchema]) -> Option<Check> {
     let (from, to) = spec.source.engine().zip(spec.target.engine())?;
-    if from == to || !spec.purpose.is_migration() || spec.reverse.is_some() {
+    if from == to || !spec.moves_rows() || spec.is_reverse() {
         return None;
     }
     let has_period = |table: &&TableSchema| {

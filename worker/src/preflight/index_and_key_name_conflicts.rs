@@ -29,7 +29,7 @@ pub(super) async fn check(
     (tables, existing): (&[TableSchema], &[TableRef]),
     (from, to): (&EndpointFacts, &EndpointFacts),
 ) -> Option<Check> {
-    let loads = spec.purpose.is_migration() && spec.reload.is_none() && !spec.has_rows();
+    let loads = spec.is_initial_copy();
     let named = |table| naming::target_table_ref(spec, table, from.engine, to.engine).to_string();
     let own: BTreeSet<String> = tables.iter().map(named).collect();
     let existing: BTreeSet<String> = existing.iter().map(TableRef::to_string).collect();

@@ -23,8 +23,7 @@ pub(super) async fn check(
     spec: &JobSpec,
     tables: &[TableSchema],
 ) -> Vec<Check> {
-    let has_parent_job = spec.reload.is_some() || spec.reverse.is_some();
-    if has_parent_job || spec.target.is_archive() || is_other_product(from, to) {
+    if spec.has_parent() || spec.target.is_archive() || is_other_product(from, to) {
         return Vec::new();
     }
     let engine = from.engine;

@@ -406,8 +406,7 @@ fn objects_to_create(
     (from, to): (&EndpointFacts, &EndpointFacts),
 ) -> Vec<SchemaObject> {
     let same_dialect = from.engine == to.engine && !mapping::flavors_differ(from, to);
-    let creates = spec.purpose.is_migration() && !spec.has_rows() && spec.reload.is_none();
-    if same_dialect && creates {
+    if same_dialect && spec.is_initial_copy() {
         let tables = Vec::from_iter(tables);
         table_schema::transform_objects(objects.to_vec(), &tables, spec, &mut Vec::new())
     } else {

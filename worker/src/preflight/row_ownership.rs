@@ -18,7 +18,7 @@ use crate::task::row_scope::{has_target_rows, may_hold_foreign_rows};
 const NAME: &str = "scope";
 
 pub(crate) fn is_required(spec: &JobSpec) -> bool {
-    spec.purpose.is_migration()
+    spec.moves_rows()
         && (spec.shares_tables() || (spec.is_destructive() && spec.has_filters()))
         && !spec.target.is_archive()
 }

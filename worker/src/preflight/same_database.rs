@@ -9,7 +9,7 @@ use common::base::error_code::Code;
 use common::plan::naming;
 use common::plan::preflight_result::{Check, CheckScope};
 use common::schema::{Engine, TableSchema};
-use common::spec::job::{JobPurpose, JobSpec};
+use common::spec::job::JobSpec;
 use connector_base::api::database_identity::{DatabaseIdentity, IdentityMarker};
 use connector_base::{Connector, Error, Result};
 
@@ -45,12 +45,7 @@ pub(crate) async fn ensure_distinct(
     {
         return Ok(());
     }
-    let only_reads = match &spec.purpose {
-        JobPurpose::Migrate => false,
-        JobPurpose::Verify(_) | JobPurpose::Assess => true,
-        JobPurpose::Repair(options) => options.dry_run,
-    };
-    if relation != ServerRelation::Same && only_reads {
+    if relation != ServerRelation::Same && spec.only_reads() {
         return Ok(());
     }
     Err(relation_error(relation, spec, engine))

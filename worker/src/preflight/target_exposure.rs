@@ -21,10 +21,7 @@ fn warning(name: &str, found: String) -> Check {
 }
 
 pub(super) fn fills_database(spec: &JobSpec) -> bool {
-    spec.purpose.is_migration()
-        && spec.reload.is_none()
-        && !spec.has_rows()
-        && !spec.target.is_archive()
+    spec.is_initial_copy() && !spec.target.is_archive()
 }
 
 pub(super) fn enforces_limits(database: &dyn Connector) -> bool {

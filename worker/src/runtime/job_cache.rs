@@ -126,7 +126,7 @@ impl JobContextCache {
         };
         let tables: Vec<TableNo> = match scope {
             // The staging tables of a reload are derived from its whole plan.
-            PlanScope::Tables(tables) if header.spec.reload.is_none() => {
+            PlanScope::Tables(tables) if !header.spec.is_reload() => {
                 tables.iter().copied().collect()
             }
             _ => return Ok(header.with_whole_plan(self.whole_plan(job, known, plan).await?)),

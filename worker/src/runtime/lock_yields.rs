@@ -110,7 +110,7 @@ impl LockYields {
 /// Returns whether reverse replication is in its final sync, which `max_write_stop` limits.
 fn is_failback_sync(ctx: &TaskContext) -> bool {
     let sync = ctx.job.sync.as_ref();
-    ctx.job.spec.reverse.is_some() && sync.is_some_and(|sync| sync.mode == SyncMode::NoReplay)
+    ctx.job.spec.is_reverse() && sync.is_some_and(|sync| sync.mode == SyncMode::NoReplay)
 }
 
 /// Runs a work unit, and releases it if it has to yield. `task` is `None` for a partition.
@@ -193,7 +193,7 @@ fn builds_new_table(ctx: &TaskContext, task: &TaskKind) -> bool {
         TaskKind::Key { .. } | TaskKind::Index { .. } | TaskKind::EarlyIndexes { .. }
     );
     let spec = &ctx.job.spec;
-    let is_new = spec.target_mode == TargetMode::RequireEmpty || spec.reload.is_some();
+    let is_new = spec.target_mode == TargetMode::RequireEmpty || spec.is_reload();
     builds && is_new && spec.makes_tables()
 }
 

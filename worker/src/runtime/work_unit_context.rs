@@ -166,7 +166,7 @@ impl TaskContext {
     /// Returns the latest source position that the rows read so far may reflect, which a new source
     /// server must have reached. Returns `None` if the job never continues on another server.
     pub(crate) async fn read_until(&self) -> Result<Option<Position>> {
-        if !self.plan()?.can_fail_over() || self.job.spec.reload.is_some() {
+        if !self.plan()?.can_fail_over() || self.job.spec.is_reload() {
             return Ok(None);
         }
         let source = self.source()?;

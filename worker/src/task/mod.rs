@@ -375,7 +375,7 @@ async fn with_altered_tables(
     pins: &ServerPins,
 ) -> Result<Arc<LoadedJob>> {
     let follows = |plan: &Plan| plan.follow != FollowMode::Off;
-    if !job.plan.as_deref().is_some_and(follows) || job.spec.reload.is_some() {
+    if !job.plan.as_deref().is_some_and(follows) || job.spec.is_reload() {
         return Ok(with_staging_tables(job));
     }
     let target = pins.open(Role::Target, &job.spec, &shared.secrets)?;

@@ -15,10 +15,10 @@ pub(super) fn table_scope(ctx: &TaskContext, table: &TablePlan) -> Result<TableS
 /// Returns whether the job owns all rows of a filtered table only because the target lacks the
 /// filtered values, although other writers may have added rows since the copy.
 fn is_untestable(spec: &JobSpec, scope: &TableScope) -> bool {
-    let only_copies = spec.purpose.is_migration() && spec.follow != FollowMode::Live;
+    let only_copies = spec.moves_rows() && spec.follow != FollowMode::Live;
     let is_exclusive = only_copies
         || spec.fills_shard()
-        || spec.reload.is_some()
+        || spec.is_reload()
         || spec.target.is_archive()
         || spec.overwrite_active_target;
     scope.target.is_all() && !scope.source.is_all() && !is_exclusive

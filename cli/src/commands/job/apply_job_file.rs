@@ -130,7 +130,7 @@ async fn find_existing_job(
     }
     let is_same = job.phase != Phase::Cancelled && is_same_migration(&known.spec, spec);
     let is_active = !matches!(job.phase, Phase::Completed | Phase::Cancelled);
-    if is_active && !is_same && known.spec.purpose.is_migration() {
+    if is_active && !is_same && known.spec.moves_rows() {
         return Err(url_conflict(&known.spec, spec));
     }
     // A completed job cannot verify a new URL, which may therefore lead to other data.

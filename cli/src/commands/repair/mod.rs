@@ -111,10 +111,8 @@ async fn repair(
             );
             output::print_note(global.quiet, &message);
             // Each further member of a group occupies a slot with its stream.
-            let siblings = plan
-                .group
-                .as_ref()
-                .map_or(0, |group| group.members.len() as u32 - 1);
+            let group = plan.group.as_ref();
+            let siblings = group.map_or(0, |group| group.members.len() as u32 - 1);
             let size = (args.workers, args.slots + siblings.div_ceil(args.workers));
             let outcome = tokio::select! {
                 outcome = Box::pin(owner.sync(&spec, &request, size, &secrets)) => outcome?,
@@ -130,10 +128,11 @@ async fn repair(
     let postponed = owner
         .as_ref()
         .map(|owner| owner.status.postponed_keys.clone());
-    spec.knows_cdc_job = owner.is_some();
-    spec.streaming_job = owner
-        .filter(Owner::is_streaming)
-        .map(|owner| owner.status.uid);
+    if let JobPurpose::Repair(options) = &mut spec.purpose {
+        options.knows_cdc_job = owner.is_some();
+        let streaming = owner.filter(Owner::is_streaming);
+        options.streaming_job = streaming.map(|owner| owner.status.uid);
+    }
     Box::pin(run_repair_job(
         &spec,
         secrets,
@@ -196,7 +195,10 @@ async fn run_repair_job(
                 report.notes.push(rest.to_owned());
             }
             let exit = report_result(&report, args, global)?;
-            if exit != 0 && args.only.is_empty() && !spec.shared_tables.is_empty() {
+            let shares = spec
+                .repair()
+                .is_some_and(|repair| !repair.shared_tables.is_empty());
+            if exit != 0 && args.only.is_empty() && shares {
                 output::print_note(global.quiet, SHARED_ROWS_HINT);
             }
             ended.mark_reported();
@@ -247,15 +249,16 @@ fn repair_spec(plan: &RepairPlan, args: &RepairArgs) -> JobSpec {
             .iter()
             .map(|planned| planned.range.clone())
             .collect(),
+        repairs_schema: args.schema,
+        shared_tables: plan.shared_tables.clone(),
+        ..RepairOptions::default()
     };
     JobSpec {
         purpose: JobPurpose::Repair(options),
         // The target tables already exist and must be kept.
         target_mode: TargetMode::Append,
         overwrite_active_target: args.overwrite_active_target,
-        shared_tables: plan.shared_tables.clone(),
         group: plan.group.clone(),
-        repairs_schema: args.schema,
         ..plan.spec.options()
     }
 }

@@ -112,6 +112,7 @@ fn verify_options(args: &VerifyArgs) -> VerifyOptions {
         fast: args.fast,
         rows_per_second: args.rate,
         following: None,
+        preview: None,
         ignores_schema: false,
         rows_only: args.rows_only
             || matches!(
@@ -296,6 +297,7 @@ mod tests {
             fast: true,
             rows_per_second: Some(200_000),
             following: None,
+            preview: None,
             ignores_schema: false,
             rows_only: false,
         };

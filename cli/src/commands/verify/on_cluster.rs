@@ -109,7 +109,7 @@ async fn submit_derived(
     let spec = match &spec.purpose {
         // The named job is itself a verification, so show its report again.
         JobPurpose::Verify(_) => spec,
-        JobPurpose::Migrate | JobPurpose::Repair(_) | JobPurpose::Assess => {
+        _ => {
             let (stream, mut spec) = match reverse_job_name(&job)? {
                 Some(name) => (
                     Box::pin(client.job_status(name)).await?,
@@ -138,7 +138,7 @@ pub(super) async fn submit_or_attach(
     let last = last_number(parent, &names);
     let running = |name: &str| jobs.iter().any(|j| j.job == name && !j.phase.is_ended());
     let latest = verify_job_name(parent, last);
-    if last > 0 && spec.preview.is_none() && running(&latest) {
+    if last > 0 && spec.preview().is_none() && running(&latest) {
         let existing = client.spec(&latest).await?;
         spec.name = latest;
         if existing == spec {

@@ -7,7 +7,7 @@ use common::base::error_code::{Code, Failure};
 use common::base::failure_json::API_VERSION;
 use common::cutover::reverse_replication_plan;
 use common::spec::job::{JobSpec, TargetMode};
-use common::verify::VerifyOptions;
+use common::verify::{RewritePreview, VerifyOptions};
 use control::status::JobStatus;
 use serde_json::json;
 
@@ -33,9 +33,9 @@ pub async fn run_on_cluster(
 ) -> Result<u8> {
     let (mut spec, preview) = client.resync_preview(job).await?;
     spec.overrides = args.rewrite.overrides(args.trust_source);
-    spec.preview = Some(preview);
+    let spec = comparison_spec(spec, preview);
     let mut progress = ProgressDisplay::new(ProgressMode::Auto, global);
-    let spec = on_cluster::submit_or_attach(client, job, comparison_spec(spec), &progress).await?;
+    let spec = on_cluster::submit_or_attach(client, job, spec, &progress).await?;
     let end = tokio::select! {
         status = on_cluster::wait_for_end(client, &spec.name, WAIT_MAX, &mut progress) => Ok(status?),
         stop = signals.wait_for_stop() => Err(stop),
@@ -60,12 +60,12 @@ pub async fn run_embedded(
     if options.group.is_none() {
         return dry_run(0).await;
     }
-    let names = Vec::from_iter(jobs.iter().map(|spec| spec.name.clone()));
+    let names = Vec::from_iter(jobs.iter().map(|(spec, _)| spec.name.clone()));
     for_each_member(&options.spec.name, &names, global, dry_run).await
 }
 
 async fn compare(
-    spec: &JobSpec,
+    (spec, preview): &(JobSpec, RewritePreview),
     options: RunOptions<'_>,
     global: &GlobalArgs,
     signals: Signals,
@@ -73,7 +73,7 @@ async fn compare(
     if let Some(obstacle) = spec.resync_obstacle() {
         return Err(Failure::new(Code::Usage, obstacle));
     }
-    let spec = comparison_spec(spec.clone());
+    let spec = comparison_spec(spec.clone(), preview.clone());
     let state_dir = tempfile::tempdir().map_err(|error| {
         Failure::new(
             Code::StateDirDamaged,
@@ -101,14 +101,15 @@ async fn compare(
     }
 }
 
-fn comparison_spec(mut spec: JobSpec) -> JobSpec {
+fn comparison_spec(mut spec: JobSpec, preview: RewritePreview) -> JobSpec {
     let options = VerifyOptions {
-        ignores_schema: spec.reverse.is_some(),
+        ignores_schema: spec.is_reverse(),
+        preview: Some(preview),
         ..VerifyOptions::default()
     };
     // The expected differences are no reason for an alert.
     spec.notify = None;
-    if spec.reverse.is_some() {
+    if spec.is_reverse() {
         spec = reverse_replication_plan::verification_spec(spec);
     }
     JobSpec {

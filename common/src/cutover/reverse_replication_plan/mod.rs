@@ -24,6 +24,7 @@ use crate::schema::{
     KeySample, TableSchema,
 };
 use crate::spec::cast::Cast;
+use crate::spec::job::JobPurpose;
 use crate::spec::job::cast_settings::CASE_SENSITIVE;
 use crate::spec::job::{
     DriftMode, DroppedTablePolicy, FollowMode, JobSpec, TargetMode, VerifyMode, exact_pattern,
@@ -242,7 +243,7 @@ pub fn replication_job_spec(
         has_added_tables: false,
         large_objects: plan.copies_large_objects(spec),
         cutover: CutoverOptions::default(),
-        reverse: Some(reverse),
+        purpose: JobPurpose::Reverse(reverse),
         ..plan.with_current_names(spec)
     };
     match (to_source, stream.mirrors_schema() && is_plain(spec)) {
@@ -268,11 +269,7 @@ pub fn replication_job_spec(
 pub fn replicate_ddl(stream: &mut JobSpec, main: &JobSpec) {
     stream.include.clone_from(&main.include);
     stream.exclude.clone_from(&main.exclude);
-    if stream
-        .reverse
-        .iter()
-        .any(|reverse| reverse.feeds.is_source())
-    {
+    if stream.fed_side().is_source() {
         stream.cutover.stop = main.cutover.stop.clone();
         if !main.include.is_empty() {
             let renamed = stream.rules.iter().map(|rule| exact_pattern(&rule.table));
@@ -306,7 +303,7 @@ fn restrict_spec(stream: &mut JobSpec, plan: &Plan, tables: &[&TablePlan]) {
     if stream.mirrors_schema() {
         confine_casts(stream, tables);
     }
-    if let Some(reverse) = &mut stream.reverse {
+    if let Some(reverse) = stream.reverse_mut() {
         reverse.unlike = tables
             .iter()
             .flat_map(|table| source_generated_columns(table))
@@ -362,7 +359,7 @@ fn invert_spec(stream: &mut JobSpec, plan: &Plan, tables: &[&TablePlan]) {
     let rules = tables.iter().filter_map(|table| inverse_rule(table, plan));
     stream.rules = rules.collect();
     clauses.add_to(stream);
-    if let Some(reverse) = &mut stream.reverse {
+    if let Some(reverse) = stream.reverse_mut() {
         reverse.unlike = { tables.iter() }
             .flat_map(|table| columns_with_accepted_loss(table, plan))
             .collect();
@@ -542,8 +539,9 @@ fn source_generated_columns(table: &TablePlan) -> Vec<(String, String)> {
 pub fn verification_spec(mut stream: JobSpec) -> JobSpec {
     // In a verification, append would mean that the tables are shared.
     stream.target_mode = TargetMode::default();
-    let excluded = stream.reverse.take().map(|reverse| reverse.unlike);
-    for (table, column) in excluded.unwrap_or_default() {
+    let excluded = stream.unlike_columns().to_vec();
+    stream.purpose = JobPurpose::Migrate;
+    for (table, column) in excluded {
         let columns = &mut stream.rule_mut(&table).columns;
         columns.retain(|rule| rule.column != column);
         columns.push(ColumnRule {

@@ -183,7 +183,7 @@ fn accepted_losses_are_not_compared() {
     let plan = plan_with_columns(&spec, vec![born]);
     let reverse = ReverseReplication::new(JobId(1), 1, Side::Source);
     let back = replication_job_spec(&spec, &plan, |_| true, reverse);
-    let unlike = back.reverse.as_ref().map(|reverse| reverse.unlike.clone());
+    let unlike = back.reverse().map(|reverse| reverse.unlike.clone());
     assert_eq!(
         unlike,
         Some(vec![("customer".to_owned(), "born".to_owned())])

@@ -50,7 +50,7 @@ pub(crate) fn changed_sensitivity(
     existing: &TableIndex<'_>,
 ) -> Option<Item> {
     let (from, to) = (plan.source.engine, plan.target.engine);
-    if from == to || !spec.purpose.is_migration() {
+    if from == to || !spec.moves_rows() {
         return None;
     }
     let (mut keys, mut is_changed) = (Vec::new(), false);

@@ -112,7 +112,7 @@ fn keeps_violations(source: &TableSchema, context: &MappingContext<'_>, spec: &J
         checks.any(|check| references_column(&check.expression, context.from, &column.name))
     };
     context.from != context.to
-        && spec.reverse.is_none()
+        && !spec.is_reverse()
         && target.admits_check_violations(context.version)
         && !source.columns.iter().filter(is_constrained).any(is_changed)
 }
@@ -255,7 +255,7 @@ fn map_index(
 fn can_add_columns(context: &MappingContext<'_>, spec: &JobSpec) -> bool {
     let target = context.to.sql_dialect();
     target.has_invisible_key_columns(context.version)
-        && spec.reverse.is_none()
+        && !spec.is_reverse()
         && !spec.has_earlier_defaults
 }
 

@@ -84,8 +84,7 @@ impl TablePair<'_> {
                 .iter()
                 .position(|loss| *loss == Loss::TypeCast);
             if let Some(at) = lossy {
-                allowed[at] |=
-                    spec.reverse.is_some() && restores_original_type(context, source, target);
+                allowed[at] |= spec.is_reverse() && restores_original_type(context, source, target);
                 self.report_lossy_cast(&names[0], (source, target), allowed[at], mapping);
             }
             let expression = origin.expression(&source.name);
@@ -311,7 +310,7 @@ fn is_implicit_cast(context: &MappingContext<'_>, source: &Column, target: &Colu
 /// Returns whether the initial copy changed the column's values, so that source and target are
 /// known to differ.
 fn is_known_to_differ(spec: &JobSpec, origin: &TableOrigin<'_>, shaped: &str) -> bool {
-    let mut unlike = spec.reverse.iter().flat_map(|reverse| &reverse.unlike);
+    let mut unlike = spec.unlike_columns().iter();
     let column = origin.column(shaped);
     unlike.any(|(table, name)| *table == origin.full_name && name == column)
 }

@@ -29,7 +29,7 @@ fn adopt_declared_types(
 ) {
     adopt_uuid_formats(table, found, &engine.facts().names);
     adopt_number_storage(table, found, engine);
-    if spec.reverse.is_none() && spec.source.engine() != Some(engine) {
+    if !spec.is_reverse() && spec.source.engine() != Some(engine) {
         adopt_integers(table, found, engine);
     }
 }

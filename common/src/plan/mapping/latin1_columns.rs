@@ -13,7 +13,7 @@ fn special_type(engine: Engine, column: &Column) -> Option<SpecialType> {
 
 /// Reverse replication reads text that Sterna itself has encoded.
 fn examines_latin1(spec: &JobSpec) -> bool {
-    let feeds_source = spec.reverse.iter().any(|reverse| reverse.feeds.is_source());
+    let feeds_source = spec.fed_side().is_source();
     !feeds_source && !spec.has_earlier_defaults
 }
 

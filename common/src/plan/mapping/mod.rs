@@ -143,7 +143,7 @@ pub(super) fn map_planned_tables(
     withdraw_omitted_defaults(&converted, &mut mapping);
     rename_native_schemas(&mut tables, &context, spec);
     // Reverse and reload jobs inherit accepted losses, whose columns may be dropped or renamed.
-    if spec.reverse.is_none() && spec.reload.is_none() && !is_replan && !has_implied_losses {
+    if !spec.has_parent() && !is_replan && !has_implied_losses {
         mapping.spec.extend(matcher.unused());
     }
     Ok(MappedTables {
@@ -244,7 +244,7 @@ fn plan_storage_engines(
         } else if target.archive.is_none() {
             let found = find_existing_table(table, existing, target);
             let is_wanted = spec.keeps_storage_engines()
-                || spec.reverse.is_some()
+                || spec.is_reverse()
                 || found.is_some_and(|found| found.non_transactional);
             let dialect = target.engine.dialect();
             dialect.plan_storage_engine(table, is_wanted, (source, target), mapping);

@@ -21,7 +21,7 @@ pub fn add_case_renames(
 ) -> JobSpec {
     let fills = [TargetMode::Append, TargetMode::Truncate].contains(&spec.target_mode);
     let mut spec = add_rule_renames(spec, tables);
-    if from == to || !(fills || spec.has_rows() || !spec.purpose.is_migration()) {
+    if from == to || !(fills || spec.has_rows() || !spec.moves_rows()) {
         return spec;
     }
     let names = &to.facts().names;

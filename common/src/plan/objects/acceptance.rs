@@ -77,10 +77,10 @@ impl Inventory {
     /// their parent job, and a comparison harms only by overlooking something.
     pub(crate) fn unaccepted(&self, spec: &JobSpec) -> BTreeMap<Consequence, Vec<&Item>> {
         let mut open = BTreeMap::<Consequence, Vec<&Item>>::new();
-        let is_internal = spec.reload.is_some() || spec.reverse.is_some();
+        let is_internal = spec.has_parent();
         for item in self.omitted().filter(|_| !is_internal) {
             if let Some(consequence) = item.consequence()
-                && (spec.purpose.is_migration() || item.kind == HIDDEN_KIND)
+                && (spec.moves_rows() || item.kind == HIDDEN_KIND)
                 && item.needs_acceptance(spec)
             {
                 open.entry(consequence).or_default().push(item);

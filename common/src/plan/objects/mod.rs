@@ -81,10 +81,7 @@ pub(super) fn plan_objects(
     existing: Option<&ExistingObjects>,
 ) {
     // The parent job is responsible for the objects.
-    if !is_other_product(&plan.source, &plan.target)
-        || spec.reload.is_some()
-        || spec.reverse.is_some()
-    {
+    if !is_other_product(&plan.source, &plan.target) || spec.has_parent() {
         return;
     }
     let excluded = objects

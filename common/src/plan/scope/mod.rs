@@ -114,7 +114,7 @@ impl Plan {
             _ => !spec.has_rows() || filter.is_none() || target_bound.is_some(),
         };
         // Without a predicate, rows that other writers add later would count as the job's.
-        let needs_predicate = spec.purpose.is_migration() && spec.shares_tables() && !is_archived;
+        let needs_predicate = spec.moves_rows() && spec.shares_tables() && !is_archived;
         let target = match target_bound.clone() {
             Some(predicate) if is_known => RowScope::Matching(predicate),
             None if is_known && !needs_predicate => {
@@ -180,7 +180,7 @@ pub fn identifying_filter(spec: &JobSpec, table: &TableSchema) -> Option<RowPred
 
 /// A verification is planned as if every loss were accepted, but must have its migration's scope.
 fn with_stated_acceptances<'a>(table: &'a TablePlan, spec: &JobSpec) -> Cow<'a, TablePlan> {
-    if spec.purpose.is_migration() || !table.has_filter() {
+    if spec.moves_rows() || !table.has_filter() {
         return Cow::Borrowed(table);
     }
     let mut stated = table.without_bounds();

@@ -335,7 +335,7 @@ impl Plan {
     /// Returns the number of shards among which a split divides the source's rows of `table`, or 1.
     pub fn shards_of(&self, spec: &JobSpec, table: &TablePlan) -> u64 {
         let is_split = spec.fills_shard()
-            && spec.reverse.is_none()
+            && !spec.is_reverse()
             && table.has_derived_filter(DerivedFilter::Shard);
         let group = self.strategy.group.as_ref().filter(|_| is_split);
         group.map_or(1, |group| group.members.len().max(1) as u64)
@@ -397,7 +397,7 @@ impl Plan {
     /// a row would arrive with the key of another shard.
     pub(in crate::plan) fn adopt_shard_map(&mut self, spec: &JobSpec) -> Result<(), Failure> {
         self.strategy.group = spec.shard_member()?;
-        let Some(map) = self.shard_map().filter(|_| spec.purpose.is_migration()) else {
+        let Some(map) = self.shard_map().filter(|_| spec.moves_rows()) else {
             return Ok(());
         };
         let mut problems = BTreeSet::new();

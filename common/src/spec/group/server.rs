@@ -59,7 +59,7 @@ impl JobSpec {
     /// Returns whether the job migrates the settings of its database, which are access rules.
     pub fn migrates_database_settings(&self) -> bool {
         self.moves_database_of_server()
-            && self.reload.is_none()
+            && !self.is_reload()
             && self.source.engine() == self.target.engine()
     }
 
@@ -76,7 +76,7 @@ impl JobSpec {
     /// Returns whether the primary of the job's group migrates all roles of the server. A failback
     /// does not, because the new server may have unrelated roles.
     pub fn migrates_server_roles(&self) -> bool {
-        self.grants && self.migrates_database_settings() && self.reverse.is_none()
+        self.grants && self.migrates_database_settings() && !self.is_reverse()
     }
 
     fn reads_databases_as_schemas(&self) -> bool {

@@ -64,7 +64,7 @@ impl JobSpec {
     /// Returns whether the job's tables were chosen earlier, so that some may have been dropped.
     pub fn continues_tables(&self) -> bool {
         matches!(self.chain, Some(BackupChainRole::CopiesFor(_)))
-            || self.reload.is_some()
+            || self.is_reload()
             || self.reverses_ddl()
             || matches!(&self.purpose, super::JobPurpose::Verify(options) if options.ignores_schema)
     }

@@ -67,9 +67,7 @@ impl JobSpec {
     }
 
     fn is_source_backup_missing(&self, failure: &Failure) -> bool {
-        failure.code == Code::NoSuchBackup
-            && self.source.is_archive()
-            && self.purpose.is_migration()
+        failure.code == Code::NoSuchBackup && self.source.is_archive() && self.moves_rows()
     }
 
     /// Returns whether the job is a backup that cannot continue after this failure. A backup is
@@ -77,7 +75,7 @@ impl JobSpec {
     pub fn is_lost_backup(&self, failure: &Failure) -> bool {
         let of_one_table = failure.table.is_some()
             || matches!(failure.code, Code::SchemaDrift | Code::ReplayMismatch);
-        let is_backup = self.target.is_archive() && self.purpose.is_migration();
+        let is_backup = self.target.is_archive() && self.moves_rows();
         is_backup
             && (of_one_table || self.is_spoiled_by(failure) || self.has_lost_own_files(failure))
     }
@@ -193,10 +191,7 @@ impl JobSpec {
             }
             _ => false,
         };
-        is_about_values
-            && self.purpose.is_migration()
-            && self.reverse.is_none()
-            && !self.target.is_archive()
+        is_about_values && self.moves_rows() && !self.is_reverse() && !self.target.is_archive()
     }
 
     fn remedies_or_default(&self, failure: &Failure) -> Vec<Remedy> {

@@ -6,33 +6,34 @@ pub(crate) mod cast_settings;
 mod failure_remedies;
 mod notifications;
 mod option_diff;
+mod purpose;
 mod run_inputs;
 mod table_selection;
 mod validation;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 pub use self::backup_options::{BackupChainRole, IncrementalBase};
 pub use self::notifications::{NotifyEvent, NotifyOptions, WebhookUrl};
 pub use self::option_diff::{OptionChange, THROTTLE_KEY, diff_specs, is_same_migration};
-pub use self::run_inputs::{RewriteOverrides, RewritePreview};
+pub use self::purpose::{JobPurpose, ReloadSpec};
+pub use self::run_inputs::RewriteOverrides;
 pub use super::endpoint::Endpoint;
 use super::group::GroupMember;
 use super::name_rule::NameRule;
 pub use super::transform_rules::SecretRef;
 use super::transform_rules::{TableRule, TypeCast};
 use crate::base::glob_pattern;
-use crate::base::id::{JobId, JobUid};
+use crate::base::id::JobUid;
 use crate::base::limits;
-use crate::cutover::{CutoverOptions, ReverseReplication};
+use crate::cutover::CutoverOptions;
 use crate::plan::data_loss::Loss;
 use crate::plan::loss_acceptance::LossAcceptance;
 use crate::schema::TableSchema;
 use crate::spec::sequence_tie::SequenceTie;
 use crate::throttle::ThrottleSettings;
-use crate::verify::{RepairOptions, VerifyOptions};
 
 const URL_FORMS: &str = "is not a supported URL: use sqlite:PATH, mysql://USER@HOST:PORT/DB, mariadb://… or \
      postgres://…, or file:///PATH or s3://BUCKET/PATH for an archive";
@@ -188,67 +189,12 @@ impl ConnectionLimits {
     }
 }
 
-/// The kind of a job: migration, verification, repair or assessment.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum JobPurpose {
-    /// Copy the data, and replicate changes if requested.
-    #[default]
-    Migrate,
-    /// Compare source and target row by row, without changing either.
-    Verify(VerifyOptions),
-    /// Make the target's rows in selected key ranges equal to the source's. Only the target is
-    /// changed.
-    Repair(RepairOptions),
-    /// Find the source values that a migration could not store, without changing either database.
-    Assess,
-}
-
-impl JobPurpose {
-    pub fn is_migration(&self) -> bool {
-        *self == JobPurpose::Migrate
-    }
-}
-
-/// The settings of a reload job, which copies some tables of a running CDC job again.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReloadSpec {
-    pub of: JobId,
-    /// The UID of the parent CDC job.
-    pub uid: JobUid,
-    /// The name prefix of the staging schemas (in SQLite, staging tables) that hold the new copies
-    /// until the table swap.
-    pub place: String,
-    /// The [`JobSpec::include`] patterns of the parent job.
-    #[serde(default)]
-    pub within: Vec<String>,
-    /// Tables of the parent job that had been dropped on the source when the reload started.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub gone: BTreeSet<String>,
-    /// Maps each table partition of the parent job to its partitioned table on the target.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub wholes: BTreeMap<String, String>,
-}
-
-impl ReloadSpec {
-    /// Returns the staging schema for tables of `schema`, where `None` is the default schema.
-    pub fn schema(&self, schema: Option<&str>) -> String {
-        match schema {
-            None => self.place.clone(),
-            Some(schema) => {
-                let hash = xxhash_rust::xxh3::xxh3_64(schema.as_bytes());
-                format!("{}_{:08x}", self.place, hash as u32)
-            }
-        }
-    }
-}
-
 /// The specification of a job, as submitted by the user.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobSpec {
     /// The job name: up to 64 letters, digits, `-`, `_` and `.`.
     pub name: String,
-    #[serde(default, skip_serializing_if = "JobPurpose::is_migration")]
+    #[serde(default, skip_serializing_if = "JobPurpose::is_default")]
     pub purpose: JobPurpose,
     pub source: Endpoint,
     pub target: Endpoint,
@@ -373,35 +319,12 @@ pub struct JobSpec {
     /// name, and its columns keep the types and constraints of that release when they are mapped again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_earlier_defaults: bool,
-    /// Set on the internal jobs that reload tables. Users cannot submit it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub reload: Option<ReloadSpec>,
-    /// Set on the internal jobs that replicate from the active side after a cutover. Users cannot
-    /// submit it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub reverse: Option<ReverseReplication>,
     // The remaining fields are the inputs of one run. List a new one in `JobSpec::with_inputs_of`.
     #[serde(default, skip_serializing_if = "RewriteOverrides::is_default")]
     pub overrides: RewriteOverrides,
     /// An unfinished job of another cluster that has this job's source and target swapped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub opposite_job: Option<JobUid>,
-    /// Makes a verification job the dry run of a resync.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub preview: Option<RewritePreview>,
-    /// For a repair, the source names of the tables whose target rows are of unknown ownership.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub shared_tables: Vec<String>,
-    /// For a repair, whether the client has found the CDC job of these databases.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub knows_cdc_job: bool,
-    /// For a repair, that job if it is applying changes. Only a difference that remains after the
-    /// job has caught up counts.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub streaming_job: Option<JobUid>,
-    /// For a repair, whether it also creates the keys and indexes that the target lacks.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub repairs_schema: bool,
     /// The group of this job, or of the job that it serves.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group: Option<GroupMember>,
@@ -490,15 +413,8 @@ impl JobSpec {
             notify: None,
             has_added_tables: false,
             has_earlier_defaults: false,
-            reload: None,
-            reverse: None,
             overrides: RewriteOverrides::default(),
             opposite_job: None,
-            preview: None,
-            shared_tables: Vec::new(),
-            knows_cdc_job: false,
-            streaming_job: None,
-            repairs_schema: false,
             group: None,
             merged_sources: Vec::new(),
         }
@@ -507,7 +423,7 @@ impl JobSpec {
     /// Returns whether the target already holds the rows, so that the job creates and copies no
     /// tables.
     pub fn has_rows(&self) -> bool {
-        self.from.is_some() || self.adopt || self.reverse.is_some()
+        self.from.is_some() || self.adopt || self.is_reverse()
     }
 
     /// Sets [`JobSpec::adopt`] and the options that it implies. An adopted target keeps its tables,
@@ -522,8 +438,7 @@ impl JobSpec {
 
     /// Returns the reload if the job loads staging tables. Added tables may be written in place instead.
     pub fn staging(&self) -> Option<&ReloadSpec> {
-        self.reload
-            .as_ref()
+        self.reload()
             .filter(|_| self.target_mode != TargetMode::Append)
     }
 
@@ -535,7 +450,7 @@ impl JobSpec {
 
     /// Whether the job drops or truncates existing target tables.
     pub fn is_destructive(&self) -> bool {
-        self.purpose.is_migration()
+        self.moves_rows()
             && matches!(
                 self.target_mode,
                 TargetMode::Recreate | TargetMode::Truncate
@@ -576,13 +491,13 @@ impl JobSpec {
 
     /// Returns whether the job is reverse replication that also replicates schema changes.
     pub fn mirrors_schema(&self) -> bool {
-        { self.reverse.as_ref() }.is_some_and(|reverse| reverse.mirrors_schema)
+        self.reverse().is_some_and(|reverse| reverse.mirrors_schema)
     }
 
     /// Returns whether the job is reverse replication that applies the changes of tables in another
     /// dialect. Unlike mirroring, it leaves views, routines and privileges alone.
     pub fn translates_schema(&self) -> bool {
-        self.reverse.is_some() && !self.mirrors_schema() && self.drift == DriftMode::Apply
+        self.is_reverse() && !self.mirrors_schema() && self.drift == DriftMode::Apply
     }
 
     /// Returns whether the job is reverse replication that creates and alters tables.
@@ -593,7 +508,7 @@ impl JobSpec {
     /// Returns whether the job is reverse replication of a fixed list of tables, which it never
     /// alters or reloads.
     pub fn has_fixed_tables(&self) -> bool {
-        self.reverse.is_some() && !self.reverses_ddl()
+        self.is_reverse() && !self.reverses_ddl()
     }
 
     /// Returns whether the job disables row-level security on its target when the source does.

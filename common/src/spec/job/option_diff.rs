@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use super::{Endpoint, FollowMode, JobPurpose, JobSpec};
+use super::{Endpoint, FollowMode, JobSpec};
 use crate::engine::server_url::names_same_database;
 
 /// The key under which changes to throttling settings and windows are reported. Only the leader
@@ -103,7 +103,7 @@ fn compare_conversions(left: &JobSpec, right: &JobSpec) -> [OptionComparison; 6]
     ]
 }
 
-fn compare_fixed_options(left: &JobSpec, right: &JobSpec) -> [OptionComparison; 19] {
+fn compare_fixed_options(left: &JobSpec, right: &JobSpec) -> [OptionComparison; 18] {
     let sizes = |job: &JobSpec| (job.partition_bytes, job.bucket_bytes, job.split_bytes_min);
     let follow = if [left.follow, right.follow].contains(&FollowMode::Off) {
         "--no-replay"
@@ -165,7 +165,6 @@ fn compare_fixed_options(left: &JobSpec, right: &JobSpec) -> [OptionComparison; 
             "",
             left.rules != right.rules,
         ),
-        ("reload", "", left.reload != right.reload),
     ]
 }
 
@@ -240,8 +239,8 @@ fn compare_mutable_options(left: &JobSpec, right: &JobSpec) -> [OptionComparison
 
 /// Returns whether both jobs are migrations between the same databases, at any addresses.
 pub fn is_same_migration(before: &JobSpec, after: &JobSpec) -> bool {
-    before.purpose == JobPurpose::Migrate
-        && after.purpose == JobPurpose::Migrate
+    before.moves_rows()
+        && after.moves_rows()
         && names_same_database(&before.source.url, &after.source.url)
         && names_same_database(&before.target.url, &after.target.url)
 }

@@ -10,7 +10,6 @@ use serde::{Deserialize, Serialize};
 
 use super::{Endpoint, JobSpec};
 use crate::base::remedy::{Remedy, StepKind};
-use crate::cdc::lineage::SourceOrigin;
 use crate::engine::server_url::{ServerUrl, names_same_database, shares_host};
 
 /// The safeguards that the user has disabled for one resync, adoption or repair.
@@ -23,14 +22,6 @@ pub struct RewriteOverrides {
     pub no_save_rows: bool,
     #[serde(skip_serializing_if = "Not::not")]
     pub trust_source: bool,
-}
-
-/// The operation whose checks a dry run performs.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum RewritePreview {
-    Adoption,
-    Resync(Box<SourceOrigin>),
 }
 
 impl RewriteOverrides {
@@ -77,24 +68,10 @@ impl JobSpec {
         JobSpec {
             overrides: run.overrides,
             opposite_job: run.opposite_job.clone(),
-            preview: run.preview.clone(),
-            shared_tables: run.shared_tables.clone(),
-            knows_cdc_job: run.knows_cdc_job,
-            streaming_job: run.streaming_job.clone(),
-            repairs_schema: run.repairs_schema,
             group: run.group.clone(),
             merged_sources: run.merged_sources.clone(),
             ..self
         }
-    }
-
-    /// Returns whether the job is a user's migration or restore into a database, and not a backup, a
-    /// reload or reverse replication.
-    pub fn loads_live_database(&self) -> bool {
-        self.purpose.is_migration()
-            && self.reverse.is_none()
-            && self.reload.is_none()
-            && !self.target.is_archive()
     }
 
     /// Returns whether the target URL requests the source's storage engines. Tables with other writers
@@ -107,14 +84,14 @@ impl JobSpec {
 
     /// Returns whether this job migrates from the target of `other` to the source of `other`.
     pub fn is_opposite_of(&self, other: &JobSpec) -> bool {
-        self.purpose.is_migration()
+        self.moves_rows()
             && self.source.is_same_database(&other.target)
             && self.target.is_same_database(&other.source)
     }
 
     /// Returns whether this job migrates from the source of `other` to the target of `other`.
     pub fn migrates_databases_of(&self, other: &JobSpec) -> bool {
-        self.purpose.is_migration()
+        self.moves_rows()
             && self.source.is_same_database(&other.source)
             && self.target.is_same_database(&other.target)
     }
@@ -122,13 +99,13 @@ impl JobSpec {
     /// Returns the advice to repeat this job's resync or repair with `flag` in order to reach `goal`.
     pub fn override_advice(&self, goal: &str, flag: &str) -> Vec<Remedy> {
         let advice = |step: String| Remedy::new(StepKind::Override, step);
-        if !self.purpose.is_migration() {
+        if !self.moves_rows() {
             return vec![advice(format!("{goal}, add {flag}"))];
         }
-        let parent = self.name.split_once('/').filter(|_| self.reload.is_some());
+        let parent = self.name.split_once('/').filter(|_| self.is_reload());
         let name = parent.map_or(self.name.as_str(), |(name, _)| name);
         let request = format!("sterna resync -j {name} {flag}");
-        if self.reverse.is_some() {
+        if self.is_reverse() {
             return vec![advice(format!("{goal}: {request}"))];
         }
         vec![

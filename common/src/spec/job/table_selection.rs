@@ -44,9 +44,7 @@ impl JobSpec {
     fn table_filter(&self) -> TableFilter<'_> {
         TableFilter {
             include: PatternSet::stored(&self.include),
-            parent_include: PatternSet::stored(
-                self.reload.as_ref().map_or(&[], |reload| &reload.within),
-            ),
+            parent_include: PatternSet::stored(self.reload().map_or(&[], |reload| &reload.within)),
             exclude: PatternSet::stored(&self.exclude),
         }
     }
@@ -67,20 +65,20 @@ impl JobSpec {
         let names: Vec<String> = tables.into_iter().map(TableSchema::full_name).collect();
         // Reload and reverse jobs list each table explicitly. The exception is a table partition
         // that the reloaded parent would otherwise lack.
-        let is_listed = |lineage: &[&str]| match &self.reload {
+        let is_listed = |lineage: &[&str]| match self.reload() {
             Some(reload) => lineage.windows(2).all(|pair| {
                 let parent = reload.wholes.get(pair[0]);
                 parent.is_some_and(|parent| parent == pair[1])
             }),
-            None => self.reverse.is_some(),
+            None => self.is_reverse(),
         };
         // Reloading a parent also reloads its child tables, because they share its columns and
         // would not match the new copy.
-        let with_children = self.reload.is_some() && self.target.engine() == Some(engine);
+        let with_children = self.is_reload() && self.target.engine() == Some(engine);
         // A table partition needs its partitioned table on the target, which may be new or renamed.
         let is_new = |at: &usize| {
-            { self.reload.iter() }
-                .all(|reload| !reload.wholes.values().any(|parent| *parent == names[*at]))
+            self.reload()
+                .is_none_or(|reload| !reload.wholes.values().any(|parent| *parent == names[*at]))
         };
         let named = (0..names.len())
             .filter(|at| with_children && is_match(&choice.include, &[&names[*at]]));
@@ -100,7 +98,7 @@ impl JobSpec {
             let ancestors = hierarchy.ancestors(*at).into_iter();
             let mut inherited = Vec::from_iter(ancestors.map(|at| names[at].as_str()));
             let follows = inherited.iter().all(|name| !hiding.contains(name));
-            if with_children || (follows && self.reload.is_none() && self.reverse.is_none()) {
+            if with_children || (follows && !self.has_parent()) {
                 own.extend_from_slice(&inherited);
             }
             inherited.retain(|_| follows);
@@ -114,7 +112,7 @@ impl JobSpec {
         };
         let taken = (0..names.len()).filter(is_taken);
         // A comparison needs the root of a table partition to find its shard key.
-        let needs_roots = (self.is_sharded() || self.is_merged()) && !self.purpose.is_migration();
+        let needs_roots = (self.is_sharded() || self.is_merged()) && !self.moves_rows();
         let taken = taken.flat_map(|at| {
             hierarchy
                 .line(at)
@@ -173,7 +171,7 @@ impl JobSpec {
     /// Returns whether the job's rules and exclusions must also hold for the tables that they do not
     /// name. Those of reverse replication are derived from a plan, and hide nothing from a user.
     pub fn hides_related_data(&self) -> bool {
-        self.reverse.is_none() && !self.has_earlier_defaults
+        !self.is_reverse() && !self.has_earlier_defaults
     }
 
     /// Fails if the job excludes a table `partition` whose rows it reads through the table `root`.
@@ -230,7 +228,7 @@ impl JobSpec {
             "publication table" if self.target_mode == TargetMode::Recreate => true,
             // Moving an existing table would lock it.
             "tablespace" => self.makes_tables(),
-            "subscription" if self.reverse.is_some() => false,
+            "subscription" if self.is_reverse() => false,
             _ => !object.is_database_wide() || (self.include.is_empty() && !self.shares_tables()),
         };
         is_within && self.excluding(object).is_none()
@@ -244,7 +242,7 @@ impl JobSpec {
             glob.starts_with(LARGE_OBJECT) && Pattern::stored(glob).is_match(&title)
         };
         (self.large_objects || (self.include.is_empty() && self.rules.is_empty()))
-            && self.reload.is_none()
+            && !self.is_reload()
             && !self.copies_for_chain()
             && !self.exclude.iter().any(excludes)
     }

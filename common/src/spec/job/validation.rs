@@ -140,7 +140,7 @@ impl JobSpec {
 
     /// Returns why a job with these options can never resync, if that is the case.
     pub fn resync_obstacle(&self) -> Option<&'static str> {
-        Some(if !self.purpose.is_migration() {
+        Some(if !self.moves_rows() {
             "a verification or repair job cannot resync"
         } else if self.source.is_archive() || self.target.is_archive() {
             "a backup or restore cannot resync"
@@ -169,17 +169,12 @@ impl JobSpec {
         let from = self.from.is_some();
         let found = [
             (
-                self.reload.is_some(),
-                "reload",
-                "is reserved for `sterna reload` and cannot be submitted",
+                self.has_parent(),
+                "purpose",
+                "is reserved for the jobs that `sterna reload` and `sterna cutover` start",
             ),
             (
-                self.reverse.is_some(),
-                "reverse",
-                "is reserved for `sterna cutover` and cannot be submitted",
-            ),
-            (
-                from && !self.purpose.is_migration(),
+                from && !self.moves_rows(),
                 "follow.from",
                 "cannot be set for a verification or repair job",
             ),

@@ -56,7 +56,7 @@ pub(super) fn unredirected_item(object: &SchemaObject, original: &str) -> Item {
 /// databases keeps their names.
 fn database_rename(spec: &JobSpec) -> Option<(Engine, String, String)> {
     let engine = spec.source.engine()?;
-    let is_backup = spec.target.is_archive() && spec.purpose.is_migration();
+    let is_backup = spec.target.is_archive() && spec.moves_rows();
     let has_several = spec.source.databases().is_some() || spec.target.databases().is_some();
     if engine.facts().has_schemas || spec.target.engine()? != engine || is_backup || has_several {
         return None;

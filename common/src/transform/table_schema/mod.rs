@@ -156,7 +156,7 @@ pub(crate) fn fill_generated_expressions(table: &mut TableSchema, engine: Engine
 /// source values are copied unchanged. `catalog` must be the unmodified source catalog.
 pub(crate) fn reject_mask_leaks(catalog: &Catalog, spec: &JobSpec) -> Result<(), Failure> {
     let engine = catalog.source.engine;
-    if engine == catalog.target.engine || !spec.purpose.is_migration() {
+    if engine == catalog.target.engine || !spec.moves_rows() {
         return Ok(());
     }
     let (rules, mut problems) = (spec.rules_by_table(), Vec::new());

@@ -56,7 +56,7 @@ impl State {
         if added.is_empty() {
             return false;
         }
-        parent.reloads.queue(planned);
+        parent.cdc.reloads.queue(planned);
         spec.include = added;
         spec.adopt_target();
         let job = self.existing_job(id);
@@ -68,7 +68,7 @@ impl State {
     /// have claimed. Both outlast a failed reload.
     pub(crate) fn pass_on_to_parent(&mut self, id: JobId) {
         let job = &self.jobs[&id];
-        let Some(parent) = job.spec.reload.as_ref().map(|reload| reload.of) else {
+        let Some(parent) = job.spec.reloaded_job() else {
             return;
         };
         let (notes, mut claimed) = (job.rewrite_notes(), Vec::new());
@@ -90,7 +90,7 @@ impl State {
         let Some(parent) = self.jobs.get_mut(&parent) else {
             return;
         };
-        parent.rewrite.add_notes(&notes);
+        parent.syncs.rewrite.add_notes(&notes);
         if let Some(plan) = parent.plan.as_mut().filter(|_| !claimed.is_empty()) {
             Arc::make_mut(plan).strategy.claimed_tables.extend(claimed);
             parent.revision += 1;
@@ -109,9 +109,9 @@ impl State {
         let Some(plan) = &mut job.plan else {
             return;
         };
-        let added = std::mem::take(&mut job.alterations.joining);
-        job.alterations.counts.added += added;
-        job.alterations.counts.reloaded += (created.len() as u64).saturating_sub(added);
+        let added = std::mem::take(&mut job.cdc.alterations.joining);
+        job.cdc.alterations.counts.added += added;
+        job.cdc.alterations.counts.reloaded += (created.len() as u64).saturating_sub(added);
         for no in (0..plan.tables.len() as u32).map(TableNo) {
             if let Some(&is_created) = created.get(&plan.table(no).source.full_name())
                 && is_created != plan.has_created(&job.spec, no)
@@ -164,7 +164,7 @@ impl Job {
         let claimed = plan.flat_map(|plan| &plan.strategy.claimed_tables);
         claimed
             .map(|name| exact_pattern(name))
-            .filter(|pattern| self.reloads.queued.contains(pattern))
+            .filter(|pattern| self.cdc.reloads.queued.contains(pattern))
             .collect()
     }
 

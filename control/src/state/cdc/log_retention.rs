@@ -14,15 +14,15 @@ const CONNECTIONS_MIN: u32 = 4;
 impl Job {
     /// Adds the task if the job's new phase needs it.
     pub(crate) fn start_log_retention(&mut self) {
-        let (Some(plan), Some(start)) = (&self.plan, &self.secured) else {
+        let (Some(plan), Some(start)) = (&self.plan, &self.cdc.start) else {
             return;
         };
         // After the replay, a job that ends by itself needs the log only to explain mismatches.
         let is_required = self.phase() == Phase::Copying
             || plan.follow == FollowMode::Live
-            || self.is_resyncing();
+            || self.syncs.is_running();
         let has_bulk_work = match self.phase() {
-            Phase::Copying | Phase::Indexing => !self.spec.has_rows() || self.is_resyncing(),
+            Phase::Copying | Phase::Indexing => !self.spec.has_rows() || self.syncs.is_running(),
             Phase::Following => self
                 .resync_status()
                 .is_some_and(|resync| !resync.is_finished && resync.step != ResyncStep::Starting),
@@ -46,7 +46,8 @@ impl Job {
             return;
         }
         let applied = self
-            .followed
+            .cdc
+            .checkpoint
             .as_ref()
             .map(|checkpoint| &checkpoint.position);
         let task = RetainLogTask {

@@ -46,12 +46,12 @@ impl State {
             .plan
             .as_ref()
             .map_or(job.spec.follow, |plan| plan.follow);
-        if job.spec.reload.is_some() {
+        if job.spec.is_reload() {
             return refused(
                 "a reload job completes automatically once its tables are swapped in".to_owned(),
             );
         }
-        if job.is_cutting_over() || job.spec.reverse.is_some() {
+        if job.is_cutting_over() || job.spec.is_reverse() {
             return refused(
                 "the job is part of a cutover or performs reverse replication".to_owned(),
             );
@@ -61,13 +61,13 @@ impl State {
                 "the job does not replicate continuously and completes automatically".to_owned(),
             );
         }
-        if job.complete {
+        if job.cdc.is_completing {
             return Ok(Applied::Done);
         }
         job.spec
             .require_placement_check()
             .map_err(Rejected::Refused)?;
-        job.complete = true;
+        job.cdc.is_completing = true;
         // During a reload, replication of the other tables continues.
         if self.reload_of(id).is_none() {
             self.stop_continuous_cdc(id);
@@ -119,7 +119,7 @@ impl State {
         };
         let mut kind = task.kind.clone();
         job.forget_abandoned_children();
-        job.outage = None;
+        job.servers.outage = None;
         if let Err(failure) = job.record_checkpoint(checkpoint) {
             self.fail(lease.job, failure);
             return Ok(Applied::Done);
@@ -139,7 +139,7 @@ impl State {
     /// Logs an event with the position that a CDC task reached.
     pub(crate) fn log_position(&mut self, id: JobId, kind: &TaskKind) {
         let job = &self.jobs[&id];
-        let event = match (kind, &job.secured, &job.followed) {
+        let event = match (kind, &job.cdc.start, &job.cdc.checkpoint) {
             (TaskKind::Secure, Some(start), _) => EventKind::Secured {
                 position: start.position.to_string(),
             },
@@ -162,7 +162,7 @@ impl State {
             WorkUnit::Partition(no) => job.failed_table(no, &failure),
             WorkUnit::Task(no) => job.units.task(no).and_then(|task| task.kind.table()),
         };
-        let plan = job.plan.as_ref().filter(|_| job.spec.reload.is_some());
+        let plan = job.plan.as_ref().filter(|_| job.spec.is_reload());
         let reloaded = plan.and_then(|plan| plan.tables.get(table?.0 as usize));
         let reloaded = reloaded.map(|table| table.source.full_name());
         let mut failure = self.annotate_failure(lease, failure);
@@ -219,7 +219,7 @@ impl Job {
     pub(crate) fn needs_following_phase(&self) -> bool {
         let live = FollowMode::Live;
         let live = self.plan.as_ref().is_some_and(|plan| plan.follow == live);
-        let more = !self.complete || self.spec.has_rows();
+        let more = !self.cdc.is_completing || self.spec.has_rows();
         // Suspended tables must be reloaded or synced first.
         live && more
             || self.spec.adopt
@@ -235,7 +235,7 @@ impl Job {
     /// Returns whether replication should stop as soon as the target has caught up.
     pub(crate) fn should_finish(&self) -> bool {
         let live = FollowMode::Live;
-        self.complete || self.plan.as_ref().is_some_and(|plan| plan.follow != live)
+        self.cdc.is_completing || self.plan.as_ref().is_some_and(|plan| plan.follow != live)
     }
 
     /// Returns whether CDC setup was attempted on the source, successfully or not.
@@ -278,6 +278,7 @@ impl Job {
             && self.phase() == Phase::Verifying
             && self.spec.drift == DriftMode::Apply
             && self
+                .cdc
                 .reloads
                 .failed
                 .values()
@@ -295,7 +296,7 @@ impl Job {
 
     /// Adds the task that establishes the CDC start position, unless there already is one.
     pub(crate) fn add_cdc_setup(&mut self) {
-        if self.is_followed() && self.secured.is_none() && !self.is_resyncing() {
+        if self.is_followed() && self.cdc.start.is_none() && !self.syncs.is_running() {
             self.units.add_task(TaskKind::Secure);
         }
     }
@@ -372,11 +373,11 @@ impl Job {
     pub(crate) fn add_final_foreign_keys(&mut self) -> bool {
         let swapped =
             { self.units.live_tasks() }.any(|task| matches!(task.kind, TaskKind::Join(_)));
-        let altered =
-            { self.followed.as_ref() }.is_some_and(|checkpoint| !checkpoint.altered.is_empty());
+        let altered = { self.cdc.checkpoint.as_ref() }
+            .is_some_and(|checkpoint| !checkpoint.altered.is_empty());
         let may_have_new = altered && !self.has_legacy_plan() && self.spec.creates_objects();
         // The foreign keys were waiting for a table that has been dropped, excluded or synced.
-        let waited = (self.resync.is_some() || self.tables.has_skipped())
+        let waited = (self.syncs.latest.is_some() || self.tables.has_skipped())
             && !self.spec.has_rows()
             && !self.spec.target.is_archive();
         let Some(plan) = self
@@ -410,7 +411,8 @@ impl Job {
 
     pub(crate) fn add_follow(&mut self, to: CdcStopPoint) -> bool {
         let from = self
-            .secured
+            .cdc
+            .start
             .clone()
             .expect("the CDC start position is established before the copy");
         self.stop_log_retention();
@@ -418,7 +420,7 @@ impl Job {
             from,
             to,
             apart: self.tables.unreplicated(),
-            checkpoints_when_idle: self.checkpoints_when_idle,
+            checkpoints_when_idle: self.cdc.checkpoints_when_idle,
         });
         true
     }
@@ -443,13 +445,13 @@ impl Job {
         start: StartPosition,
         counters: Option<WriteCounters>,
     ) {
-        (self.secured, self.mark) = (Some(start), counters);
+        (self.cdc.start, self.copy.write_counters) = (Some(start), counters);
     }
 
     /// Records a checkpoint and enforces `position_monotonic`: a target whose position moves
     /// backward has lost data.
     pub(crate) fn record_checkpoint(&mut self, checkpoint: Checkpoint) -> Result<(), Failure> {
-        if let Some(before) = &self.followed
+        if let Some(before) = &self.cdc.checkpoint
             && checkpoint.position.order < before.position.order
         {
             let what = format!(
@@ -466,16 +468,16 @@ impl Job {
     pub(crate) fn adopt_checkpoint(&mut self, checkpoint: Checkpoint) {
         self.select_changed_retained_tables(&checkpoint.apart.newcomers);
         let departed = &self.tables.new - &checkpoint.apart.newcomers;
-        let step = self.running_sync().map(|sync| sync.step);
+        let step = self.syncs.running().map(|sync| sync.step);
         let interrupts_sync = step != Some(ResyncStep::Replaying);
         self.tables
             .record_report(&checkpoint.apart, interrupts_sync);
-        let known = self.followed.replace(checkpoint).unwrap_or_default();
+        let known = self.cdc.checkpoint.replace(checkpoint).unwrap_or_default();
         self.revise_plan_tables();
         self.record_unverified_tables(&known.schema_changes);
         if !departed.is_empty() && self.spec.drift == DriftMode::Apply {
             for name in &departed - &self.planned_tables_matching(&[]) {
-                self.reloads.forget_vanished(&name);
+                self.cdc.reloads.forget_vanished(&name);
             }
         }
         // The task may have started before the tables were excluded.

@@ -42,7 +42,7 @@ impl State {
 
     /// Returns the parent of a reload, and any other job itself.
     fn replicating_job(&self, id: JobId) -> JobId {
-        let reload = self.jobs.get(&id).and_then(|job| job.spec.reload.as_ref());
+        let reload = self.jobs.get(&id).and_then(|job| job.spec.reload());
         reload.map_or(id, |reload| reload.of)
     }
 
@@ -57,7 +57,7 @@ impl State {
         }
         let unit = self.return_unit(lease)?;
         let (id, now) = (self.replicating_job(lease.job), self.now);
-        let failover = &mut self.job_mut(id)?.failover;
+        let failover = &mut self.job_mut(id)?.cdc.failover;
         failover.recent.retain(|at| now.since(*at) < FLAPPING_MS);
         failover.recent.push(now);
         if failure.code == Code::TargetOther {
@@ -83,7 +83,7 @@ impl State {
 
     pub(crate) fn invalidate_verifications(&mut self, id: JobId) {
         let now = self.now;
-        self.existing_job(id).failover.doubted_at = Some(now);
+        self.existing_job(id).cdc.failover.doubted_at = Some(now);
     }
 
     /// Accepts another target server if `failure` reports one.
@@ -94,10 +94,10 @@ impl State {
         let job = self.existing_job(id);
         job.accept_new_target(failure);
         // The earlier phases build all indexes again when they restart.
-        let has_finished_work = job.has_passed(Stage::Indexing) || job.resync.is_some();
-        job.sync_queue.has_new_target |=
+        let has_finished_work = job.has_passed(Stage::Indexing) || job.syncs.latest.is_some();
+        job.syncs.queue.has_new_target |=
             failure.code == Code::TargetOther && job.is_followed() && has_finished_work;
-        if failure.code == Code::TargetOther && job.is_resyncing() && !job.awaits_source() {
+        if failure.code == Code::TargetOther && job.syncs.is_running() && !job.awaits_source() {
             self.repeat_sync(id);
         }
     }
@@ -114,7 +114,7 @@ impl State {
             }
         }
         if let Some((reload, patterns)) = reload {
-            job.reloads.queue(patterns);
+            job.cdc.reloads.queue(patterns);
             self.cancel_job(reload);
         }
     }
@@ -132,16 +132,16 @@ impl State {
 impl Job {
     /// Returns whether the job reads nothing until a task has pinned its source server.
     pub(crate) fn awaits_source(&self) -> bool {
-        self.failover.cause.is_some() || self.is_starting_resync()
+        self.cdc.failover.cause.is_some() || self.is_starting_resync()
     }
 
     fn can_change_server(&self, now: Millis) -> bool {
-        let recent = self.failover.recent.iter();
+        let recent = self.cdc.failover.recent.iter();
         let is_flapping =
             recent.filter(|at| now.since(**at) < FLAPPING_MS).count() >= FAILOVERS_MAX;
         (Phase::Copying..=Phase::Verifying).contains(&self.phase())
             && self.ending().is_none()
-            && self.restored.is_none()
+            && self.restore.stage.is_none()
             && !is_flapping
     }
 
@@ -150,19 +150,19 @@ impl Job {
     fn can_change_target(&self, failure: &Failure) -> bool {
         let resyncs = self.spec.auto_resync && self.can_resync() && !self.is_starting_resync();
         // A running sync cannot start again before the new source is accepted.
-        let is_sync_held = self.failover.cause.is_some() && self.is_resyncing();
+        let is_sync_held = self.cdc.failover.cause.is_some() && self.syncs.is_running();
         self.plan.is_some()
-            && self.spec.purpose.is_migration()
+            && self.spec.moves_rows()
             && !resyncs
             && !is_sync_held
             && !self.has_unverifiable_rewrites()
             && failure.remedies().iter().any(Remedy::continues_job)
-            && !self.changed_hosts.may_explain(failure)
+            && !self.servers.changed_hosts.may_explain(failure)
     }
 
     fn can_fail_over(&self) -> bool {
         let has_unknown_reads = self.phase() == Phase::Copying
-            && self.failover.read_until.is_none()
+            && self.cdc.failover.read_until.is_none()
             && self.units.partitions().iter().any(|partition| {
                 !matches!(
                     partition.stage,
@@ -172,15 +172,15 @@ impl Job {
                 )
             });
         self.plan.iter().any(|plan| plan.can_fail_over())
-            && self.secured.is_some()
+            && self.cdc.start.is_some()
             && !has_unknown_reads
     }
 
     /// Records the end of the source's change log after some rows were read; `None` if it is unknown. A
     /// later position covers those rows too.
     pub(crate) fn record_source_read(&mut self, until: Option<Position>) {
-        let known = self.failover.read_until.take();
-        self.failover.read_until = until.map(|until| match known {
+        let known = self.cdc.failover.read_until.take();
+        self.cdc.failover.read_until = until.map(|until| match known {
             Some(known) if known.order > until.order => known,
             _ => until,
         });
@@ -188,12 +188,12 @@ impl Job {
 
     /// Adds the task that pins the source, if the job awaits one. Returns whether it does.
     pub(crate) fn add_source_pinning(&mut self) -> bool {
-        match (&self.failover.cause, &self.secured) {
+        match (&self.cdc.failover.cause, &self.cdc.start) {
             (Some(cause), Some(from)) => {
                 self.units
                     .add_task(TaskKind::FailOver(Box::new(FailoverTask {
                         from: from.clone(),
-                        read_until: self.failover.read_until.clone(),
+                        read_until: self.cdc.failover.read_until.clone(),
                         cause: cause.clone(),
                     })))
             }
@@ -204,18 +204,18 @@ impl Job {
     }
 
     pub(crate) fn record_failover(&mut self, source: NewSource) {
-        if let Some(start) = &mut self.secured {
+        if let Some(start) = &mut self.cdc.start {
             start.identity = source.identity;
         }
-        self.servers.get_or_insert_default().source = source.server;
-        self.failover.restart_at(source.read_until);
-        self.failover.cause = None;
+        self.servers.expected.get_or_insert_default().source = source.server;
+        self.cdc.failover.restart_at(source.read_until);
+        self.cdc.failover.cause = None;
         // The position up to which a sync skips changes belongs to the previous server.
         self.restart_sync();
-        self.changed_hosts.source = false;
+        self.servers.changed_hosts.source = false;
         self.spec.source_failovers = source.failovers;
         // Write counters are local to a server.
-        self.mark = None;
+        self.copy.write_counters = None;
         self.revision += 1;
     }
 }

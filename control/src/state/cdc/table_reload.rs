@@ -21,7 +21,9 @@ use common::plan::child_job_names::{child_job_uid, staging_prefix};
 use common::protocol::lease::{Lease, WorkUnit};
 use common::protocol::task::{CdcStopPoint, TableSwapTask, TaskKind};
 use common::schema::{SchemaObject, table_hierarchy};
-use common::spec::job::{DriftMode, FollowMode, JobSpec, ReloadSpec, TargetMode, exact_pattern};
+use common::spec::job::{
+    DriftMode, FollowMode, JobPurpose, JobSpec, ReloadSpec, TargetMode, exact_pattern,
+};
 
 impl State {
     /// Handles a user's request to reload tables. A failed job resumes with its other tables
@@ -49,7 +51,7 @@ impl State {
                 job.phase()
             ));
         }
-        if !job.is_followed() || job.spec.reload.is_some() || has_fixed_tables {
+        if !job.is_followed() || job.spec.is_reload() || has_fixed_tables {
             let what = "tables can be reloaded only in a CDC job, and after a cutover only if \
                  reverse replication applies schema changes";
             return refused(what.to_owned());
@@ -72,7 +74,7 @@ impl State {
             return refused("a cutover of the job is in progress".to_owned());
         }
         match job.phase() {
-            Phase::Following => job.reloads.queue(tables),
+            Phase::Following => job.cdc.reloads.queue(tables),
             Phase::Failed if can_resume => {
                 job.queue_reload(tables, "a reload was requested");
                 // Any verification done so far must be repeated.
@@ -92,7 +94,7 @@ impl State {
 
     /// Returns the job's running reload, if any.
     pub fn reload_of(&self, id: JobId) -> Option<(JobId, &Job)> {
-        let parent_of = |job: &Job| job.spec.reload.as_ref().map(|reload| reload.of);
+        let parent_of = |job: &Job| job.spec.reloaded_job();
         self.active_jobs()
             .find(|(_, job)| parent_of(job) == Some(id))
     }
@@ -102,7 +104,7 @@ impl State {
         let (stream, job) = self.stream_of(id)?;
         let (reload_id, reload) = self.reload_of(stream)?;
         let is_served = |pattern| {
-            reload.spec.include.contains(pattern) && !job.reloads.queued.contains(pattern)
+            reload.spec.include.contains(pattern) && !job.cdc.reloads.queued.contains(pattern)
         };
         patterns.iter().all(is_served).then_some(reload_id)
     }
@@ -118,19 +120,19 @@ impl State {
             || job.phase() != Phase::Following
             || job.intent == Intent::Cancel
             || job.awaits_source()
-            || job.is_resyncing()
+            || job.syncs.is_running()
         {
             return;
         }
         job.queue_automatic_reloads();
         job.refuse_shared_reloads();
-        if job.reloads.queued.is_empty() {
+        if job.cdc.reloads.queued.is_empty() {
             return;
         }
         let mut include = job.interrupted_appends();
         let adopts = !include.is_empty();
         if !adopts {
-            include.extend(job.reloads.queued.iter().cloned());
+            include.extend(job.cdc.reloads.queued.iter().cloned());
         }
         let mut spec = JobSpec {
             include,
@@ -143,13 +145,12 @@ impl State {
             drift: DriftMode::Stop,
             from: None,
             adopt: adopts,
-            reverse: None,
             ..job.spec.inherited()
         };
         spec.overrides.allow_mass_delete = adopts && job.spec.overrides.allow_mass_delete;
-        job.reloads.start(&spec);
+        job.cdc.reloads.start(&spec);
         spec.name = format!("{}/{}", job.spec.name, reload_label(&spec.include));
-        spec.reload = Some(ReloadSpec {
+        spec.purpose = JobPurpose::Reload(ReloadSpec {
             of: id,
             uid: job.uid.clone(),
             place: staging_prefix(&uid),
@@ -174,7 +175,7 @@ impl State {
     /// Starts the next table swap, sync or reload in the Following phase. Returns false if there
     /// is none.
     pub(crate) fn advance_reloads(&mut self, id: JobId) -> bool {
-        if self.jobs[&id].spec.reload.is_some() {
+        if self.jobs[&id].spec.is_reload() {
             if !self.begin_due_sync(id) {
                 self.catch_up_reload(id);
             }
@@ -230,7 +231,7 @@ impl State {
             job.add_follow(CdcStopPoint::Now);
             return;
         }
-        let Some(parent) = job.spec.reload.as_ref().map(|reload| reload.of) else {
+        let Some(parent) = job.spec.reloaded_job() else {
             return;
         };
         let waits = |job: &Job| job.phase() == Phase::Following && job.ending().is_none();
@@ -252,7 +253,7 @@ impl State {
             return false;
         };
         let waits = reload.phase() == Phase::Following && reload.step_is_done();
-        let (Some(start), true) = (reload.secured.clone(), waits && reload.ending().is_none())
+        let (Some(start), true) = (reload.cdc.start.clone(), waits && reload.ending().is_none())
         else {
             return false;
         };
@@ -264,7 +265,8 @@ impl State {
         // Do this before the swap, because a reloaded table may need the name of a dropped one.
         job.mark_dropped_on_source(&patterns, &found);
         let from = job
-            .secured
+            .cdc
+            .start
             .clone()
             .expect("the CDC start position is established before the copy");
         job.units.add_task(TaskKind::Join(Box::new(TableSwapTask {
@@ -309,7 +311,7 @@ impl State {
     fn record_unmatched_patterns(&mut self, id: JobId, by: &str, patterns: &[String]) {
         let job = self.existing_job(id);
         let patterns = job.unknown_patterns(patterns);
-        if patterns.is_empty() || job.reloads.has_vanished_table {
+        if patterns.is_empty() || job.cdc.reloads.has_vanished_table {
             return;
         }
         let failure = Job::unmatched_patterns_failure(&patterns);
@@ -319,7 +321,7 @@ impl State {
                 .iter()
                 .map(|pattern| unescape_pattern(pattern))
                 .collect();
-            job.reloads.give_up(names, &failure);
+            job.cdc.reloads.give_up(names, &failure);
         }
         let by = by.to_owned();
         self.log(Some(id), EventKind::NotReloaded { by, failure });
@@ -337,7 +339,7 @@ impl State {
     /// again during the reload are queued once more.
     pub(crate) fn record_failed_reload(&mut self, id: JobId, failure: &Failure) {
         let reload = &self.jobs[&id];
-        let Some(ReloadSpec { of, .. }) = reload.spec.reload.clone() else {
+        let Some(of) = reload.spec.reloaded_job() else {
             return;
         };
         let (by, patterns) = (reload.spec.name.clone(), reload.spec.include.clone());
@@ -359,20 +361,20 @@ impl State {
         }
         // In a live job, the limit applies to one definition, so that it outlasts any deployment.
         let definitions = planned.filter(|_| !job.should_finish());
-        job.reloads.count_failure(definitions);
+        job.cdc.reloads.count_failure(definitions);
         let altered = failure.code == Code::SchemaDrift && job.spec.drift == DriftMode::Apply;
         // The members of a group look for a new table that only some of them may have.
         let is_absent = failure.code == Code::NoTableMatches
             && job.group().is_some()
             && !patterns.iter().any(|pattern| job.knows_table(pattern));
-        if job.reloads.has_vanished_table {
+        if job.cdc.reloads.has_vanished_table {
             // The remaining new tables are queued automatically.
             let (_, planned) = job.split_added(&patterns);
-            job.reloads.queue(planned);
-        } else if altered && job.reloads.failures_in_a_row < RELOADS_IN_A_ROW_MAX {
-            job.reloads.queue(patterns);
+            job.cdc.reloads.queue(planned);
+        } else if altered && job.cdc.reloads.failures_in_a_row < RELOADS_IN_A_ROW_MAX {
+            job.cdc.reloads.queue(patterns);
         } else if !is_absent {
-            job.reloads.give_up(tables, failure);
+            job.cdc.reloads.give_up(tables, failure);
         }
         let failure = failure.clone();
         self.log(Some(of), EventKind::NotReloaded { by, failure });
@@ -405,12 +407,12 @@ impl State {
             Code::NotRepresentable => failure.table.is_some(),
             _ => false,
         };
-        if !can_continue || job.spec.reload.is_some() || !job.is_followed() {
+        if !can_continue || job.spec.is_reload() || !job.is_followed() {
             return false;
         }
         if failure.code != Code::SchemaDrift || !job.alter_before_sync(table, &failure.what) {
             let patterns = Vec::from_iter(failure.table.as_deref().map(exact_pattern));
-            job.reloads.queue(patterns);
+            job.cdc.reloads.queue(patterns);
             job.tables.record(table, TableEvent::Failed(&failure.what));
         }
         match lease.unit {
@@ -487,14 +489,16 @@ impl Job {
 
     /// Fails the queued reloads of tables to which the job has appended.
     fn refuse_shared_reloads(&mut self) {
-        if !self.spec.shares_tables() || self.reloads.queued.is_empty() {
+        if !self.spec.shares_tables() || self.cdc.reloads.queued.is_empty() {
             return;
         }
-        let (_, refused) = self.split_added(&Vec::from_iter(self.reloads.queued.iter().cloned()));
+        let (_, refused) =
+            self.split_added(&Vec::from_iter(self.cdc.reloads.queued.iter().cloned()));
         for pattern in refused {
-            self.reloads.withdraw(&pattern);
+            self.cdc.reloads.withdraw(&pattern);
             let name = unescape_pattern(&pattern);
-            self.reloads
+            self.cdc
+                .reloads
                 .give_up(vec![name], &Job::shared_table_failure());
         }
     }

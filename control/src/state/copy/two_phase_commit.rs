@@ -184,7 +184,7 @@ impl State {
             };
             self.log(Some(lease.job), kind);
         }
-        self.job_mut(lease.job)?.outage = None;
+        self.job_mut(lease.job)?.servers.outage = None;
         self.advance(lease.job);
         Ok(Applied::Done)
     }

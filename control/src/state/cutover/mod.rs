@@ -90,7 +90,7 @@ impl State {
             return Err(Rejected::Refused(refusal));
         }
         self.adopt_mirrored_tables(id);
-        self.existing_job(stream).alterations.is_late = false;
+        self.existing_job(stream).cdc.alterations.is_late = false;
         let job = self.job_mut(id)?;
         if replaces_attempt {
             job.hand_over_attempt(&mut attempt);
@@ -121,7 +121,7 @@ impl State {
         if let Some(unfit) = job.describe_unfit_tables().next() {
             return Err(wrong_state(unfit));
         }
-        if job.is_resyncing() {
+        if job.syncs.is_running() {
             let tables = self
                 .describe_unsynced_tables(stream)
                 .map_or(String::new(), |tables| format!("; {tables}"));
@@ -284,19 +284,19 @@ impl State {
             .stream_of(id)
             .is_some_and(|(_, stream)| stream.failure().is_some());
         let has_altered = self.stream_of(id).is_some_and(|(_, stream)| {
-            let counts = &stream.alterations.counts;
+            let counts = &stream.cdc.alterations.counts;
             counts.altered + counts.added > 0
         });
         let job = self.job_mut(id)?;
         if job.is_cutting_over() {
             return Err(wrong_state("a cutover of the job is in progress"));
         }
-        if job.complete {
+        if job.cdc.is_completing {
             job.abandon_write_blocks();
             self.advance(id);
             return Ok(Applied::Done);
         }
-        job.complete = true;
+        job.cdc.is_completing = true;
         // The target lacks the source's later writes, whatever the last switch has verified.
         if has_stopped && job.active_side().is_source() {
             for totals in job.totals.iter_mut() {
@@ -325,7 +325,7 @@ impl State {
             return Ok(());
         };
         let name = job.command_name();
-        if let Some(reverse) = &job.spec.reverse {
+        if let Some(reverse) = job.spec.reverse() {
             let over = |main: &Job| main.is_finished();
             if intent == Intent::Cancel && self.jobs.get(&reverse.of).is_none_or(over) {
                 // Allow a retry of the cleanup, since a leftover replication slot retains WAL.
@@ -395,7 +395,7 @@ impl Job {
         }
         if !matches!(self.phase(), Phase::Following | Phase::CutOver)
             || self.ending().is_some()
-            || self.complete
+            || self.cdc.is_completing
         {
             let what = format!(
                 "a cutover requires running replication, but the job is not replicating or is \

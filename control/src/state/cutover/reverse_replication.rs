@@ -67,7 +67,7 @@ impl State {
 
     /// Returns the job's reverse replication jobs that are neither completed nor cancelled.
     pub(crate) fn reverse_jobs(&self, id: JobId) -> Vec<JobId> {
-        let parent_of = |job: &Job| job.spec.reverse.as_ref().map(|reverse| reverse.of);
+        let parent_of = |job: &Job| job.spec.reversed_job();
         let left = |job: &Job| !job.is_finished();
         let all = self.jobs.iter();
         all.filter(|(_, job)| parent_of(job) == Some(id) && left(job))
@@ -123,8 +123,8 @@ impl State {
         spec.exclude
             .extend(unrelated.tables.iter().map(|name| exact_pattern(name)));
         let mut stream = Job::new(child_job_uid(&job.uid, number), spec, now);
-        stream.alterations.retained_tables = unrelated.retained_tables;
-        stream.is_on_hold = true;
+        stream.cdc.alterations.retained_tables = unrelated.retained_tables;
+        stream.cdc.is_on_hold = true;
         stream.begin_stage();
         self.next_job = number;
         self.jobs.insert(JobId(number), stream);
@@ -134,7 +134,7 @@ impl State {
     /// jobs, which users cannot change directly.
     pub(crate) fn amend_reverse(&mut self, id: JobId) {
         for no in self.reverse_jobs(id) {
-            let Some(reverse) = self.jobs[&no].spec.reverse.clone() else {
+            let Some(reverse) = self.jobs[&no].spec.reverse().cloned() else {
                 continue;
             };
             let translates = self.jobs[&no].spec.translates_schema();
@@ -153,7 +153,7 @@ impl State {
                 exclude,
                 schema_map: stream.spec.schema_map.clone(),
                 rules: stream.spec.rules.clone(),
-                reverse: stream.spec.reverse.clone(),
+                purpose: stream.spec.purpose.clone(),
                 source_failovers: stream.spec.source_failovers,
                 ..spec.with_inputs_of(&stream.spec)
             };
@@ -163,7 +163,7 @@ impl State {
             stream.spec.max_outage_ms = spec.max_outage_ms;
             if stream.spec.notify != spec.notify {
                 stream.spec.notify.clone_from(&spec.notify);
-                stream.notified.clear();
+                stream.monitoring.notified.clear();
             }
             if stream.spec != spec {
                 stream.apply_options(spec);
@@ -207,8 +207,8 @@ impl State {
                 .expect("the caller checked that the job exists");
             job.units.add_task(TaskKind::Release);
         } else {
-            let counts = self.jobs[&old].alterations.counts;
-            self.existing_job(id).alterations.counts.merge(counts);
+            let counts = self.jobs[&old].cdc.alterations.counts;
+            self.existing_job(id).cdc.alterations.counts.merge(counts);
             self.complete_job(old);
         }
         let Some(new) = new else { return };
@@ -216,10 +216,10 @@ impl State {
             .jobs
             .get_mut(&new)
             .expect("the reverse job was ready before the commit point");
-        if let (Some(start), Some(position)) = (&mut stream.secured, position) {
+        if let (Some(start), Some(position)) = (&mut stream.cdc.start, position) {
             start.position = position;
         }
-        stream.is_on_hold = false;
+        stream.cdc.is_on_hold = false;
         self.sync_rounded_tables(old, new);
         self.advance(new);
     }
@@ -228,7 +228,7 @@ impl State {
 impl Job {
     /// Stops excluding the retained tables that CDC reports as new, because they have changed.
     pub(crate) fn select_changed_retained_tables(&mut self, new_tables: &BTreeSet<String>) {
-        let retained = &mut self.alterations.retained_tables;
+        let retained = &mut self.cdc.alterations.retained_tables;
         for table in retained.extract_if(.., |table| new_tables.contains(&table.name)) {
             let pattern = exact_pattern(&table.name);
             self.spec.exclude.retain(|other| *other != pattern);
@@ -244,7 +244,7 @@ impl Job {
     /// Returns whether the job is reverse replication that can never resume, so that its change log
     /// must not fill the active side's disk.
     pub(crate) fn is_lost_reverse_replication(&self) -> bool {
-        let reverse = self.spec.reverse.as_ref();
+        let reverse = self.spec.reverse();
         reverse.is_some_and(|reverse| reverse.owner.is_some()) && self.failed_on_value()
     }
 

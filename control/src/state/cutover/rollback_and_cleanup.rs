@@ -167,7 +167,7 @@ impl State {
             fed.drop_step_tasks();
         }
         if acts_at_target {
-            fed.is_on_hold = true;
+            fed.cdc.is_on_hold = true;
         } else {
             self.resume_replication(stream);
         }
@@ -179,7 +179,7 @@ impl State {
         let Some(stream) = self.jobs.get_mut(&stream) else {
             return;
         };
-        (stream.is_on_hold, stream.checkpoints_when_idle) = (false, false);
+        (stream.cdc.is_on_hold, stream.cdc.checkpoints_when_idle) = (false, false);
         let follows = stream.phase() == Phase::Following && stream.ending().is_none();
         if !follows {
             return;

@@ -75,7 +75,7 @@ impl State {
     /// Returns whether the job's replication is on hold for a cutover, and if so advances that
     /// cutover.
     pub(crate) fn yield_to_cutover(&mut self, id: JobId) -> bool {
-        let waits = self.jobs[&id].is_on_hold;
+        let waits = self.jobs[&id].cdc.is_on_hold;
         if waits {
             self.advance_cutover(id);
         }
@@ -85,7 +85,7 @@ impl State {
     /// Returns the job whose running cutover involves job `id`.
     pub(crate) fn cutover_owner(&self, id: JobId) -> Option<JobId> {
         let job = self.jobs.get(&id)?;
-        let main = job.spec.reverse.as_ref().map_or(id, |reverse| reverse.of);
+        let main = job.spec.reversed_job().unwrap_or(id);
         let cutover = self.jobs.get(&main)?.attempt()?;
         let concerned = [Some(main), Some(cutover.stream), cutover.reverse];
         (!cutover.step.is_over() && concerned.contains(&Some(id))).then_some(main)
@@ -207,7 +207,7 @@ impl State {
             .jobs
             .get_mut(&stream)
             .expect("a cutover has a replication job");
-        stream.checkpoints_when_idle = true;
+        stream.cdc.checkpoints_when_idle = true;
         stream.add_follow(CdcStopPoint::Open);
     }
 
@@ -263,7 +263,8 @@ impl State {
             .get_mut(&stream)
             .expect("a cutover has a replication job");
         let from = stream
-            .secured
+            .cdc
+            .start
             .clone()
             .expect("a replicating job has a start position");
         stream.units.add_task(TaskKind::Drain(Box::new(DrainTask {
@@ -287,7 +288,7 @@ impl State {
             .jobs
             .get_mut(&stream)
             .expect("the caller checked that the job exists");
-        (job.is_on_hold, job.checkpoints_when_idle) = (true, false);
+        (job.cdc.is_on_hold, job.cdc.checkpoints_when_idle) = (true, false);
     }
 
     /// Restarts replication and returns to the Draining step after the fencing task's worker was

@@ -121,7 +121,7 @@ impl State {
         let Some(plan) = &stream.plan else { return };
         let dropped = stream.tables.skipped().collect();
         let mut changed = schema_changes::without_dropped_tables(
-            stream.changed.clone(),
+            stream.verification.schema_changes.clone(),
             plan,
             &stream.spec,
             &dropped,
@@ -160,12 +160,13 @@ impl State {
             (BTreeMap::new(), Vec::new(), plan.tables.len() as u32);
         for (mirrored_no, table) in (0u32..).map(TableNo).zip(&mirrored.tables) {
             let is_altered = mirror
-                .followed
+                .cdc
+                .checkpoint
                 .iter()
                 .any(|followed| followed.altered.contains_key(&mirrored_no));
             let is_mirrored = mirror.spec.mirrors_schema() && table.rule.is_none();
             // A new table that has taken a former name follows the renamed one.
-            let former = mirror.alterations.former_names.get(&mirrored_no);
+            let former = mirror.cdc.alterations.former_names.get(&mirrored_no);
             let no = numbers.remove(former.unwrap_or(&table.source.full_name()));
             // Mirroring neither adds nor drops a table with a rule.
             if mirror.spec.mirrors_schema() && !is_mirrored && (no.is_none() || !is_altered) {
@@ -185,7 +186,11 @@ impl State {
             table.split = known.map_or(TableSplit::Elsewhere, |known| known.split.clone());
             tables.insert(no, table);
         }
-        self.existing_job(stream).alterations.former_names.clear();
+        self.existing_job(stream)
+            .cdc
+            .alterations
+            .former_names
+            .clear();
         let job = self.existing_job(id);
         job.replace_tables(tables);
         for (no, suspension) in suspensions {
@@ -221,7 +226,7 @@ impl State {
             .filter_map(|no| replicated.tables.get(no.0 as usize));
         Some(
             stream.tables.are_all_replicated()
-                && !stream.alterations.is_late
+                && !stream.cdc.alterations.is_late
                 && dropped.all(|table| known.contains(&table.source.full_name())),
         )
     }
@@ -245,7 +250,7 @@ fn as_planned_forward(table: &TablePlan, active: Side, known: Option<&TablePlan>
 impl Job {
     /// Returns the source name that this replication job has for a table of the original job.
     fn name_of(&self, table: &TablePlan) -> String {
-        let reverse = self.spec.reverse.as_ref().filter(|_| {
+        let reverse = self.spec.reverse().filter(|_| {
             self.spec.translates_schema() || (self.spec.mirrors_schema() && table.rule.is_some())
         });
         table_on_side(
@@ -258,7 +263,8 @@ impl Job {
     /// Adds an index task for each altered table. Returns false if there is none.
     fn add_late_indexes(&mut self) -> bool {
         let altered = self
-            .followed
+            .cdc
+            .checkpoint
             .iter()
             .flat_map(|checkpoint| checkpoint.altered.keys());
         let altered = altered.filter(|table| !self.tables.is_skipped(**table));

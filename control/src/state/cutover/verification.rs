@@ -84,9 +84,9 @@ impl State {
             .saturating_sub(group.index)
             .div_ceil(group.members.len());
         let share = job.spec.cutover.max_proof_age_ms.and(Some(share));
-        self.existing_job(stream).table_share = share;
+        self.existing_job(stream).verification.table_share = share;
         if self.proof(id).grade == CheckOutcome::Failed {
-            self.existing_job(stream).table_share = None;
+            self.existing_job(stream).verification.table_share = None;
         }
     }
 
@@ -130,8 +130,7 @@ impl State {
 
     /// Returns the job and the jobs that have replicated for it since its first cutover.
     fn streams_of_all_rounds(&self, id: JobId) -> Vec<&Job> {
-        let feeds =
-            |no: JobId, job: &Job| job.spec.reverse.as_ref().map_or(no, |reverse| reverse.of) == id;
+        let feeds = |no: JobId, job: &Job| job.spec.reversed_job().unwrap_or(no) == id;
         self.jobs()
             .filter_map(|(no, job)| feeds(no, job).then_some(job))
             .collect()
@@ -139,7 +138,7 @@ impl State {
 
     fn predates_doubt(&self, id: JobId, verification: &Job) -> bool {
         let mut streams = self.streams_of_all_rounds(id).into_iter();
-        streams.any(|job| job.failover.doubted_at > Some(verification.submitted_at))
+        streams.any(|job| job.cdc.failover.doubted_at > Some(verification.submitted_at))
     }
 
     /// Returns the latest full verification in either direction. A cutover keeps both sides equal,
@@ -257,7 +256,7 @@ impl Job {
     }
 
     fn within_share<'a>(&self, sizes: &'a [(u64, u32)]) -> &'a [(u64, u32)] {
-        let share = self.table_share.unwrap_or(usize::MAX);
+        let share = self.verification.table_share.unwrap_or(usize::MAX);
         within_time_budget(&sizes[..share.min(sizes.len())])
     }
 
@@ -277,7 +276,7 @@ impl Job {
         if let Some(all) = self.tables_to_prove() {
             return all;
         }
-        let Some(checkpoint) = self.followed.as_ref().filter(|_| were_compared) else {
+        let Some(checkpoint) = self.cdc.checkpoint.as_ref().filter(|_| were_compared) else {
             return Vec::new();
         };
         let mut sizes = self.table_sizes();
@@ -298,7 +297,7 @@ impl Job {
     }
 
     pub(super) fn add_blocked_comparisons(&mut self, tables: impl IntoIterator<Item = TableNo>) {
-        let (Some(checkpoint), Some(start)) = (&self.followed, &self.secured) else {
+        let (Some(checkpoint), Some(start)) = (&self.cdc.checkpoint, &self.cdc.start) else {
             return;
         };
         let at = StartPosition {

@@ -83,7 +83,7 @@ impl State {
 impl Job {
     /// Returns why the job could not verify the server at a new host of `endpoint`.
     fn new_host_obstacle(&self, endpoint: &Endpoint) -> Option<&'static str> {
-        let servers = self.servers.clone().unwrap_or_default();
+        let servers = self.servers.expected.clone().unwrap_or_default();
         let is_source = *endpoint == self.spec.source;
         let pinned = if is_source {
             servers.source
@@ -102,10 +102,15 @@ impl Job {
 
     /// Prepares the instance pins for the hosts of `spec`, and retries at once during an outage.
     pub(super) fn adapt_to_new_hosts(&mut self, spec: &JobSpec) {
-        let Some(servers) = self.servers.as_mut().filter(|_| self.plan.is_some()) else {
+        let Some(servers) = self
+            .servers
+            .expected
+            .as_mut()
+            .filter(|_| self.plan.is_some())
+        else {
             return;
         };
-        let changed = &mut self.changed_hosts;
+        let changed = &mut self.servers.changed_hosts;
         for (pinned, is_changed, old, new) in [
             (
                 &mut servers.source,
@@ -125,7 +130,7 @@ impl Job {
                     .take()
                     .and_then(|pinned| pin_for_new_host(new, &pinned));
                 *is_changed = true;
-                self.outage = None;
+                self.servers.outage = None;
             }
         }
     }

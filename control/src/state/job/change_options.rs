@@ -60,7 +60,7 @@ impl State {
             return Ok(Applied::Done);
         }
         if spec.notify != job.spec.notify {
-            job.notified.clear();
+            job.monitoring.notified.clear();
         }
         let mut options = Vec::from_iter(changed.iter().map(|change| change.key.to_owned()));
         if changed.iter().all(OptionChange::is_leader_only) {
@@ -86,9 +86,9 @@ impl State {
         // A reload may have failed for lack of a rule, such as that of a new column.
         let retries = spec.rules != job.spec.rules
             && spec.drift == DriftMode::Apply
-            && !job.reloads.failed.is_empty();
+            && !job.cdc.reloads.failed.is_empty();
         if retries {
-            job.reloads.forget_failures();
+            job.cdc.reloads.forget_failures();
         }
         job.apply_options(spec);
         if (leaves || adds || retries) && job.plan.is_some() {
@@ -116,7 +116,9 @@ impl Job {
 
     /// Rejects options with which a shard would end without a cutover and without verification.
     fn check_placement_verified(&self, spec: &JobSpec) -> Result<(), Rejected> {
-        if self.phase() == Phase::CutOver || (spec.follow == FollowMode::Live && !self.complete) {
+        if self.phase() == Phase::CutOver
+            || (spec.follow == FollowMode::Live && !self.cdc.is_completing)
+        {
             return Ok(());
         }
         spec.require_placement_check().map_err(Rejected::Refused)
@@ -208,7 +210,7 @@ impl Job {
     /// `--drift apply`, which finds the new ones; reloading that pattern would copy all of them.
     fn allows_new_includes(&self, spec: &JobSpec) -> bool {
         let (old, added) = (&self.spec, self.added_patterns(spec));
-        let is_own = self.kind.is_users_copy();
+        let is_own = self.spec.is_users_copy();
         let is_live = self.is_followed() && old.follow == FollowMode::Live;
         if !is_own || !is_live || old.include.is_empty() || self.is_cutting_over() {
             return false;
@@ -235,13 +237,13 @@ impl Job {
             .filter(|pattern| !spec.include.contains(pattern))
         {
             if self.planned_tables_matching(from_ref(pattern)).is_empty() {
-                self.reloads.withdraw(pattern);
+                self.cdc.reloads.withdraw(pattern);
             }
         }
         self.tables.new.retain(|name| spec.chooses(name));
         let added = self.added_patterns(spec);
         if self.planned_tables_matching(&added).is_empty() {
-            self.reloads.queue(added);
+            self.cdc.reloads.queue(added);
         }
         true
     }
@@ -276,9 +278,7 @@ impl Job {
                     patterns.contains(pattern) || !Pattern::stored(pattern).is_valid()
                 });
                 let is_copied = self.is_within(Stage::Following..=Stage::Verifying);
-                let is_own = self.spec.reload.is_none()
-                    && self.spec.reverse.is_none()
-                    && !self.spec.target.is_archive();
+                let is_own = !self.spec.has_parent() && !self.spec.target.is_archive();
                 // A new table that cannot be replicated must not prevent a failback.
                 let is_unchanged = |name: String| spec.excludes(&name) == self.spec.excludes(&name);
                 let mut names = plan

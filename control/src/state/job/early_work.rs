@@ -97,7 +97,7 @@ impl State {
             _ => return false,
         }
         job.units.set_task_stage(no, TaskStage::Dropped);
-        if job.is_resyncing() {
+        if job.syncs.is_running() {
             // A cutover drives the rounds of its final sync.
             self.advance_cutover(lease.job);
         }
@@ -125,7 +125,7 @@ impl Job {
 
     /// Starts the work on the tables that are already copied when the Copying phase begins.
     pub(super) fn restart_early_work(&mut self) {
-        self.early.replay_started = self
+        self.copy.early.replay_started = self
             .units
             .task_list()
             .iter()
@@ -177,7 +177,7 @@ impl Job {
         let (target, dialect) = (&plan.table(table).target, plan.target.engine.dialect());
         let is_allowed = self.spec.makes_tables()
             && plan.target.archive.is_none()
-            && !self.early.replay_started
+            && !self.copy.early.replay_started
             && !dialect.is_partitioned(target);
         // Without any index, the replay would scan the table for each change.
         let helps_replay = self.is_followed() && target.primary_key.is_empty();
@@ -188,7 +188,10 @@ impl Job {
         let names: Vec<String> = early.map(|index| index.name.clone()).collect();
         let is_concurrent = dialect.builds_indexes_concurrently() && !self.is_small_table(table);
         let builds = names.chunks(if is_concurrent { 1 } else { usize::MAX });
-        self.early.index_builds.insert(table, builds.len() as u32);
+        self.copy
+            .early
+            .index_builds
+            .insert(table, builds.len() as u32);
         for indexes in builds.map(<[String]>::to_vec) {
             self.units
                 .add_task(TaskKind::EarlyIndexes { table, indexes });
@@ -217,8 +220,8 @@ impl Job {
     /// Records a finished index build. `ANALYZE` follows the last, because it conflicts with their
     /// locks and also gathers statistics for indexes.
     pub(super) fn record_early_indexes(&mut self, table: TableNo) {
-        match self.early.index_builds.remove(&table) {
-            Some(open @ 2..) => _ = self.early.index_builds.insert(table, open - 1),
+        match self.copy.early.index_builds.remove(&table) {
+            Some(open @ 2..) => _ = self.copy.early.index_builds.insert(table, open - 1),
             _ if self.is_finished_early(table) => self.units.add_task(TaskKind::Analyze { table }),
             _ => {}
         }
@@ -228,7 +231,7 @@ impl Job {
         let Some(plan) = self.plan.clone().filter(|_| self.phase() == Phase::Copying) else {
             return;
         };
-        self.early.analyzed.insert(table);
+        self.copy.early.analyzed.insert(table);
         if !plan.target.engine.dialect().builds_indexes_concurrently() {
             self.request_read_back(&plan, table);
         }
@@ -244,7 +247,7 @@ impl Job {
         }
         if !self.is_followed() {
             self.add_early_read_back(table);
-        } else if let Some(mark) = self.mark.clone() {
+        } else if let Some(mark) = self.copy.write_counters.clone() {
             self.units.add_task(TaskKind::ProbeWrites { table, mark });
         }
     }
@@ -273,12 +276,13 @@ impl Job {
                 .plan
                 .iter()
                 .any(|plan| self.allows_final_read_back(plan, table));
-        !is_final && (self.compares_changed_rows(table) || self.early.horizons.contains_key(&table))
+        !is_final
+            && (self.compares_changed_rows(table) || self.copy.early.horizons.contains_key(&table))
     }
 
     /// Returns whether an early read-back replaces that of the Verifying phase.
     pub(super) fn has_final_read_back(&self, table: TableNo) -> bool {
-        self.early.has_read_back(table) && !self.needs_horizon(table)
+        self.copy.early.has_read_back(table) && !self.needs_horizon(table)
     }
 
     /// Applies the result of [`TaskKind::ProbeWrites`].
@@ -294,7 +298,7 @@ impl Job {
         };
         if is_useful {
             if let Some(horizon) = horizon {
-                self.early.horizons.insert(table, horizon);
+                self.copy.early.horizons.insert(table, horizon);
             }
             self.add_early_read_back(table);
         }
@@ -303,31 +307,32 @@ impl Job {
     /// Returns the source's and the target's horizon, if the final verification can use them.
     pub(crate) fn table_horizons(&self, table: TableNo) -> Option<(WriteCounters, WriteCounters)> {
         let is_valid = self.phase() == Phase::Verifying
-            && self.early.has_read_back(table)
+            && self.copy.early.has_read_back(table)
             && self
-                .followed
+                .cdc
+                .checkpoint
                 .iter()
                 .any(|followed| !followed.altered.contains_key(&table));
-        let target = self.early.horizons.get(&table).filter(|_| is_valid)?;
-        Some((self.mark.clone()?, target.clone()))
+        let target = self.copy.early.horizons.get(&table).filter(|_| is_valid)?;
+        Some((self.copy.write_counters.clone()?, target.clone()))
     }
 
     pub(crate) fn row_horizons(&self) -> BTreeMap<TableNo, (WriteCounters, WriteCounters)> {
-        let tables = self.early.horizons.keys();
+        let tables = self.copy.early.horizons.keys();
         tables
             .filter_map(|table| Some((*table, self.table_horizons(*table)?)))
             .collect()
     }
 
     fn add_early_read_back(&mut self, table: TableNo) {
-        self.early.read_backs.insert(table, false);
+        self.copy.early.read_backs.insert(table, false);
         self.add_table_verification(table, false);
     }
 
     /// Keeps a completed read-back for the Verifying phase, which decides whether it counts.
     pub(super) fn record_early_read_back(&mut self, table: TableNo) {
         let is_equal = std::mem::take(&mut self.totals[table.0 as usize].verified);
-        if let Some(matched) = self.early.read_backs.get_mut(&table) {
+        if let Some(matched) = self.copy.early.read_backs.get_mut(&table) {
             *matched = is_equal;
         }
     }
@@ -338,22 +343,23 @@ impl Job {
         let Some(plan) = self.plan.clone() else {
             return false;
         };
-        if self.early.statistics_added || plan.target.archive.is_some() || self.spec.has_rows() {
+        if self.copy.early.statistics_added || plan.target.archive.is_some() || self.spec.has_rows()
+        {
             return false;
         }
-        self.early.statistics_added = true;
+        self.copy.early.statistics_added = true;
         let targets = plan.tables.iter().map(|table| &table.target);
         let hierarchy = TableHierarchy::new(plan.target.engine, targets);
         let all = 0..plan.tables.len();
         let parents: BTreeSet<usize> = all.clone().flat_map(|at| hierarchy.above(at)).collect();
-        let analyzed = std::mem::take(&mut self.early.analyzed);
+        let analyzed = std::mem::take(&mut self.copy.early.analyzed);
         let mut small = Vec::new();
         for at in all {
             let table = TableNo(at as u32);
             // A parent's statistics cover its children, and analyzing a partitioned table also
             // analyzes its partitions, unless they are unattached staging tables.
             let is_parent = parents.contains(&at);
-            let is_covered = hierarchy.parent(at).is_some() && self.spec.reload.is_none();
+            let is_covered = hierarchy.parent(at).is_some() && !self.spec.is_reload();
             let is_done = analyzed.contains(&table) && !is_parent;
             if is_covered || is_done || self.tables.is_skipped(table) {
                 continue;

@@ -46,7 +46,7 @@ impl State {
             self.enter_stage(id, Stage::Following);
             return self.advance(id);
         }
-        let outcome = if job.spec.reload.is_some() {
+        let outcome = if job.spec.is_reload() {
             // A reload cannot be resumed; a new one starts from scratch.
             self.record_failed_reload(id, &failure);
             Outcome::Cancelled { cause: Some(cause) }
@@ -80,10 +80,10 @@ impl State {
         {
             return;
         }
-        let touched = job.plan.is_some() && !job.only_reads();
+        let touched = job.plan.is_some() && !job.spec.only_reads();
         job.run = Run::Ending(outcome.clone());
         job.drop_tasks();
-        job.failover.abandon();
+        job.cdc.failover.abandon();
         let units = job.units.revoke_partitions(now);
         if touched {
             let partitions = job.ledger_rows();
@@ -123,8 +123,8 @@ impl State {
         if let Some(membership) = &mut job.membership {
             membership.is_admitted = false;
         }
-        let parent = job.spec.reload.as_ref().map(|reload| reload.of);
-        let main = job.spec.reverse.as_ref().map(|reverse| reverse.of);
+        let parent = job.spec.reloaded_job();
+        let main = job.spec.reversed_job();
         self.log(Some(id), EventKind::PhaseChanged { from, to });
         self.pass_on_to_parent(id);
         self.evict_ended_jobs();
@@ -161,13 +161,13 @@ impl State {
             job.queue_reload_for_failure(&failure, stage.into());
             if failure.code == Code::SourceOther && job.plan.is_none() {
                 // The new revision makes the workers discard the server that they have pinned.
-                job.servers = None;
+                job.servers.expected = None;
                 job.revision += 1;
             }
         }
         job.withdraw_rewrite_approval();
         job.queue_remaining_reloads();
-        job.reloads.forget_failures();
+        job.cdc.reloads.forget_failures();
         job.units.forget_all_failures();
         self.restart_stage(id, stage);
     }
@@ -177,14 +177,14 @@ impl State {
         let job = self.existing_job(id);
         job.drop_tasks();
         let applies_changes =
-            !job.reloads.queued.is_empty() || job.is_resyncing() || job.needs_sync();
+            !job.cdc.reloads.queued.is_empty() || job.syncs.is_running() || job.needs_sync();
         let stage = match stage {
             Stage::Planning => Stage::Checking,
             // Catch up first, so that any repairs are verified against the current source.
             Stage::Verifying if job.can_resume_cdc() || applies_changes => Stage::Following,
             other => other,
         };
-        if stage == Stage::Following || job.is_resyncing() {
+        if stage == Stage::Following || job.syncs.is_running() {
             job.add_trigger_removal();
         }
         self.enter_stage(id, stage);

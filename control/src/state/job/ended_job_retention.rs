@@ -46,7 +46,7 @@ impl RetiredJob {
             verified: (0..)
                 .zip(&job.totals)
                 .all(|(no, table)| table.verified || is_dropped(no)),
-            source_proof: job.source_proof,
+            source_proof: job.copy.consistency,
             authority: job.is_followed().then_some(job.active_side()),
             uid: job.uid,
             spec: job.spec.options(),
@@ -95,7 +95,7 @@ impl State {
     /// Forgets every run of a finished job, with its reload and reverse replication jobs.
     pub(crate) fn delete_job(&mut self, name: &str, force: bool) -> Result<(), Rejected> {
         let refuse = |code: Code, what: String| Err(Rejected::Refused(Failure::new(code, what)));
-        let parent = |job: &Job| job.parent().and_then(|parent| self.job(parent));
+        let parent = |job: &Job| job.spec.parent().and_then(|parent| self.job(parent));
         let is_named = |job: &Job| job.spec.name == name;
         let mut deleted = Vec::new();
         for (id, job) in self
@@ -142,7 +142,7 @@ impl State {
                 other.group().is_some() && job.verified_cdc_job() == Some(&other.uid)
             });
             let last = stream.and_then(|(id, stream)| {
-                self.last_full_verification(stream.parent().unwrap_or(id))
+                self.last_full_verification(stream.spec.parent().unwrap_or(id))
             });
             last.is_some_and(|last| last.uid == job.uid)
         };
@@ -166,7 +166,7 @@ impl State {
     pub(super) fn evict_ended_jobs(&mut self) {
         let is_last_run = |id: JobId, job: &Job| {
             let newest = self.job_named(&job.spec.name).map(|(id, _)| id);
-            job.spec.purpose.is_migration() && newest == Some(id)
+            job.spec.moves_rows() && newest == Some(id)
         };
         let mut ended: Vec<(JobId, &Job)> = self.jobs().collect();
         ended.retain(|(_, job)| job.is_finished());
@@ -189,7 +189,7 @@ impl State {
             }
             let job = self.jobs.remove(&id).expect("the job was just listed");
             let spec = &job.spec;
-            if !job.kind.is_users_copy() {
+            if !job.spec.is_users_copy() {
                 continue;
             }
             // Runs of one name are evicted in order, so the last run decides.

@@ -10,7 +10,7 @@ use common::schema::inventory::{Consequence, Inventory, Item, Reason};
 use common::spec::job::JobSpec;
 use common::verify::schema_drift_and_failures::drift_note;
 
-/// The key in `Job::late_items` of what the job's final cleanup has found.
+/// The key in `ReportNotes::late_items` of what the job's final cleanup has found.
 pub(super) const CLEANUP_ITEMS: &str = "cleanup";
 
 impl Job {
@@ -18,7 +18,8 @@ impl Job {
     pub fn inventory(&self) -> Inventory {
         let mut inventory = self.settled_inventory();
         let missing = self
-            .changed
+            .verification
+            .schema_changes
             .iter()
             .filter(|difference| difference.expected.is_some());
         inventory.extend(missing.map(|change| {
@@ -43,7 +44,7 @@ impl Job {
             .as_deref()
             .map(Plan::inventory)
             .unwrap_or_default();
-        inventory.withdraw(self.late_items.values().flatten().cloned());
+        inventory.withdraw(self.notes.late_items.values().flatten().cloned());
         inventory
     }
 
@@ -77,17 +78,21 @@ impl Job {
             _ => return,
         };
         if items.is_empty() {
-            self.late_items.remove(&task);
+            self.notes.late_items.remove(&task);
         } else {
-            self.late_items.insert(task, items.to_vec());
+            self.notes.late_items.insert(task, items.to_vec());
         }
     }
 
     /// Adds the notes of the omissions that were found after planning.
     pub(crate) fn add_late_notes(&self, notes: &mut Vec<String>) {
-        if let Some(plan) = self.plan.as_ref().filter(|_| !self.late_items.is_empty()) {
+        if let Some(plan) = self
+            .plan
+            .as_ref()
+            .filter(|_| !self.notes.late_items.is_empty())
+        {
             let mut inventory = plan.strategy.inventory.clone();
-            inventory.extend(self.late_items.values().flatten().cloned());
+            inventory.extend(self.notes.late_items.values().flatten().cloned());
             inventory.render_notes(notes);
         }
     }

@@ -33,16 +33,11 @@ impl Kind {
             JobPurpose::Verify(_) => Kind::Comparison(Findings::default()),
             JobPurpose::Assess => Kind::Assessment(Findings::default()),
             JobPurpose::Repair(_) => Kind::Repair(Findings::default()),
-            JobPurpose::Migrate if spec.reload.is_some() => Kind::Reload,
-            JobPurpose::Migrate if spec.reverse.is_some() => Kind::Reverse,
+            JobPurpose::Reload(_) => Kind::Reload,
+            JobPurpose::Reverse(_) => Kind::Reverse,
             JobPurpose::Migrate if spec.target.is_archive() => Kind::Backup,
             JobPurpose::Migrate => Kind::Migration(Box::default()),
         }
-    }
-
-    /// Returns whether the job is a migration or backup that a user has submitted.
-    pub(crate) fn is_users_copy(&self) -> bool {
-        matches!(self, Kind::Migration(_) | Kind::Backup)
     }
 
     pub fn cutover(&self) -> Option<&Cutover> {

@@ -56,7 +56,7 @@ impl State {
             (_, Phase::Completed | Phase::Cancelled) => {
                 return Err(Rejected::WrongState(format!("the job is {}", job.phase())));
             }
-            (Intent::Run, Phase::Failed) if job.spec.reload.is_some() => {
+            (Intent::Run, Phase::Failed) if job.spec.is_reload() => {
                 let what = "a failed reload cannot be resumed: cancel it and start a new one";
                 return Err(Rejected::WrongState(what.to_owned()));
             }
@@ -68,7 +68,7 @@ impl State {
                     "the job is being cancelled".to_owned(),
                 ));
             }
-            (Intent::Run, _) if job.ending().is_some() && job.restored.is_none() => {
+            (Intent::Run, _) if job.ending().is_some() && job.restore.stage.is_none() => {
                 return Err(Rejected::WrongState("the job is still stopping".to_owned()));
             }
             _ => {}
@@ -76,8 +76,8 @@ impl State {
         let failed = job.phase() == Phase::Failed;
         if job.intent != intent {
             job.intent = intent;
-            job.outage = None;
-            job.early.forget_read_backs();
+            job.servers.outage = None;
+            job.copy.early.forget_read_backs();
             self.log(Some(id), EventKind::IntentChanged { intent });
         }
         if intent != Intent::Cancel {
@@ -91,7 +91,7 @@ impl State {
             }
         }
         match intent {
-            Intent::Run if failed && self.jobs[&id].restored.is_some() => {
+            Intent::Run if failed && self.jobs[&id].restore.stage.is_some() => {
                 self.job_mut(id)?.begin_reconciliation()
             }
             Intent::Run if failed => self.resume(id),
@@ -144,7 +144,7 @@ impl State {
         let task = &job.units[no];
         let kind = task.kind.name().to_owned();
         if matches!(task.kind, TaskKind::Follow { .. }) && job.awaits_verification() {
-            job.replay_worker = Some((worker, false));
+            job.verification.replay_worker = Some((worker, false));
         }
         job.record_cutover_worker(no, worker);
         self.log(
@@ -187,14 +187,14 @@ impl State {
             self.reconcile(lease.job, found);
             return Ok(Applied::Done);
         }
-        let main = job.spec.reverse.as_ref().map(|reverse| reverse.of);
+        let main = job.spec.reversed_job();
         // The result of a cutover task belongs to the attempt, which the original job holds.
         let owner = main.filter(|_| matches!(kind, TaskKind::Cutover(_)));
         let owner = self.job_mut(owner.unwrap_or(lease.job))?;
         let outcome = owner.batched(|job| job.apply_task_result(&kind, result))?;
         let job = self.job_mut(lease.job)?;
         job.units.set_task_stage(no, TaskStage::Done);
-        job.outage = None;
+        job.servers.outage = None;
         self.log(Some(lease.job), done);
         self.log_position(lease.job, &kind);
         match outcome {
@@ -299,11 +299,14 @@ impl State {
         }
         let job = self.existing_job(id);
         // Users read only the report of the parent job.
-        if let Some(parent) = job.spec.reverse.as_ref().map(|reverse| reverse.of)
-            && let Some(items) = job.late_items.remove(super::inventory::CLEANUP_ITEMS)
+        if let Some(parent) = job.spec.reversed_job()
+            && let Some(items) = job.notes.late_items.remove(super::inventory::CLEANUP_ITEMS)
             && let Some(parent) = self.jobs.get_mut(&parent)
         {
-            parent.late_items.insert(format!("cleanup {}", id.0), items);
+            parent
+                .notes
+                .late_items
+                .insert(format!("cleanup {}", id.0), items);
         }
         self.record_end(id, outcome);
     }

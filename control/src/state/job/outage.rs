@@ -48,7 +48,7 @@ impl Job {
             && self.spec.max_outage_ms > 0
             && self.plan.is_some()
             && self.ending().is_none()
-            && self.restored.is_none()
+            && self.restore.stage.is_none()
             && !self.is_cutting_over()
             && !has_own_limit
             && self.failed_holder(lease, failure).is_none()
@@ -58,7 +58,7 @@ impl Job {
     pub(crate) fn current_outage(&self, now: Millis) -> Option<&Outage> {
         let is_waiting =
             self.ending().is_none() && !self.phase().is_ended() && !self.is_cutting_over();
-        let outage = self.outage.as_deref().filter(|_| is_waiting);
+        let outage = self.servers.outage.as_deref().filter(|_| is_waiting);
         outage.filter(|outage| now.since(outage.retry_at) < SEPARATION_MS)
     }
 }
@@ -84,7 +84,7 @@ impl State {
             retry_at = now.plus(retry::backoff_ms(retries, lease.job.0));
         }
         let limit_ms = job.spec.max_outage_ms;
-        job.outage = (now.since(since) < limit_ms).then(|| {
+        job.servers.outage = (now.since(since) < limit_ms).then(|| {
             Box::new(Outage {
                 since,
                 retry_at,
@@ -92,7 +92,7 @@ impl State {
                 failure: failure.clone(),
             })
         });
-        if job.outage.is_none() {
+        if job.servers.outage.is_none() {
             let mut failure = self.annotate_failure(lease, failure);
             let limit = format_seconds(limit_ms);
             failure.what += &format!("; the outage has exceeded max_outage ({limit})");

@@ -35,12 +35,12 @@ impl Job {
             }
             Stage::Copying => {
                 // A result from before the job stopped may be stale.
-                self.source_proof = CopyConsistency::Open;
+                self.copy.consistency = CopyConsistency::Open;
                 self.restart_snapshot();
                 self.restart_early_work();
             }
             // Repairs could violate a unique index that is being built.
-            Stage::Indexing if !self.is_resyncing() => self.add_indexes(),
+            Stage::Indexing if !self.syncs.is_running() => self.add_indexes(),
             Stage::Verifying => self.add_final_verification(),
             _ => {}
         }
@@ -70,7 +70,7 @@ impl Job {
             Stage::Verifying if self.add_row_counts(Job::counts_after_cdc) => Continue,
             Stage::Verifying if self.add_drop() => Continue,
             Stage::Verifying => Complete,
-            Stage::CutOver if self.complete => {
+            Stage::CutOver if self.cdc.is_completing => {
                 self.mark_changed_after_cutover();
                 Complete
             }
@@ -81,19 +81,19 @@ impl Job {
     /// Adds the task that makes a finished copy consistent or proves that it is. Returns false, and
     /// records the proof, if that task is done.
     fn add_consistency_proof(&mut self) -> bool {
-        if self.source_proof != CopyConsistency::Open {
+        if self.copy.consistency != CopyConsistency::Open {
             return false;
         }
         if self.is_followed() {
             if self.add_replay() {
                 return true;
             }
-            self.source_proof = CopyConsistency::Replayed;
+            self.copy.consistency = CopyConsistency::Replayed;
         } else if self.has_write_detection_task() {
             // Every table was read again and was equal.
-            self.source_proof = CopyConsistency::Reread;
+            self.copy.consistency = CopyConsistency::Reread;
         } else {
-            let counters = self.mark.clone();
+            let counters = self.copy.write_counters.clone();
             self.units.add_task(TaskKind::Settle { mark: counters });
             return true;
         }

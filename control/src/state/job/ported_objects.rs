@@ -53,7 +53,7 @@ impl Job {
     }
 
     fn compare_views_in(&mut self, states: &[PortState], limit_ms: u64) {
-        let is_wanted = self.spec.verify == VerifyMode::Full || !self.spec.purpose.is_migration();
+        let is_wanted = self.spec.verify == VerifyMode::Full || !self.spec.moves_rows();
         let is_possible = self
             .plan
             .iter()

@@ -66,7 +66,7 @@ impl Job {
     }
 
     fn needs_reservation(&self) -> bool {
-        self.spec.follow == FollowMode::Live && self.kind.is_users_copy()
+        self.spec.follow == FollowMode::Live && self.spec.is_users_copy()
     }
 
     fn is_admitted(&self) -> bool {

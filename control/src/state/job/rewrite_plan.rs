@@ -13,8 +13,8 @@ use common::cdc::StaleCause;
 use common::protocol::job_context::RewriteStage;
 use common::protocol::task::{TaskKind, TaskResult};
 use common::protocol::task_findings::TaskFindings;
-use common::spec::job::{JobPurpose, RewritePreview};
 use common::verify::RangeResult;
+use common::verify::RewritePreview;
 use common::verify::deletion_limit::{self, PlannedChanges};
 
 /// The number of notes about saved rows, of which each worker host contributes one.
@@ -66,15 +66,15 @@ impl RewritePlan {
 impl Job {
     /// Forgets the first pass.
     pub(crate) fn restart_rewrite(&mut self) {
-        self.rewrite = RewritePlan {
-            has_adopted: self.rewrite.has_adopted,
-            notes: std::mem::take(&mut self.rewrite.notes),
+        self.syncs.rewrite = RewritePlan {
+            has_adopted: self.syncs.rewrite.has_adopted,
+            notes: std::mem::take(&mut self.syncs.rewrite.notes),
             ..RewritePlan::default()
         };
     }
 
     pub(crate) fn rewrite_stage(&self) -> RewriteStage {
-        if self.rewrite.is_approved || self.rewrite_overrides().allow_mass_delete {
+        if self.syncs.rewrite.is_approved || self.rewrite_overrides().allow_mass_delete {
             RewriteStage::Approved
         } else {
             RewriteStage::Comparing
@@ -89,31 +89,35 @@ impl Job {
         result: TaskResult,
         findings: &TaskFindings,
     ) -> Option<TaskResult> {
-        self.rewrite.add_notes(findings.saved_rows.as_slice());
+        self.syncs.rewrite.add_notes(findings.saved_rows.as_slice());
         let Some((part, table)) = kind.resync_part().map(|part| (part.lane, part.table)) else {
             return Some(result);
         };
         let changes =
             |found: &RangeResult| PlannedChanges::new(found.at_target.rows, &found.counts);
         if let TaskResult::Examined(found) = &result {
-            self.rewrite.differing.insert(part, (table, changes(found)));
+            self.syncs
+                .rewrite
+                .differing
+                .insert(part, (table, changes(found)));
             return None;
         }
         if let Some(found) = &findings.compared {
-            self.rewrite
+            self.syncs
+                .rewrite
                 .equal
                 .entry(table)
                 .or_default()
                 .merge(changes(found));
         }
-        self.rewrite.differing.remove(&part);
+        self.syncs.rewrite.differing.remove(&part);
         Some(result)
     }
 
     /// Approves the second pass if the first is complete, and returns whether it did. Call it when
     /// no task is running.
     pub(crate) fn review_rewrite(&mut self) -> Result<bool, Failure> {
-        let rewrite = &self.rewrite;
+        let rewrite = &self.syncs.rewrite;
         let is_due = !rewrite.is_approved
             && !rewrite.differing.is_empty()
             && self
@@ -128,14 +132,14 @@ impl Job {
         }
         totals.retain(|table, _| self.limits_deletions(*table));
         let verdict = self.check_deletions(totals);
-        if self.is_resyncing() {
+        if self.syncs.is_running() {
             // The parts stay pending, so a resumed job compares them again.
-            self.rewrite.differing.clear();
+            self.syncs.rewrite.differing.clear();
         }
         verdict?;
-        self.rewrite.is_approved = true;
+        self.syncs.rewrite.is_approved = true;
         self.revision += 1;
-        if self.phase() == Phase::Repairing && !self.is_resyncing() {
+        if self.phase() == Phase::Repairing && !self.syncs.is_running() {
             self.add_range_tasks();
         }
         Ok(true)
@@ -143,7 +147,7 @@ impl Job {
 
     /// Makes a failed job compare its remaining parts again, because either side may have changed.
     pub(crate) fn withdraw_rewrite_approval(&mut self) {
-        if std::mem::take(&mut self.rewrite.is_approved) {
+        if std::mem::take(&mut self.syncs.rewrite.is_approved) {
             self.revision += 1;
         }
     }
@@ -153,7 +157,9 @@ impl Job {
         !self.tables.is_skipped(table)
             && match cause {
                 // The rows of a table that is not replicated may all have changed since its copy.
-                Some(StaleCause::LostPosition) if !self.spec.adopt || self.rewrite.has_adopted => {
+                Some(StaleCause::LostPosition)
+                    if !self.spec.adopt || self.syncs.rewrite.has_adopted =>
+                {
                     self.plan.iter().all(|plan| !plan.is_deferred(table))
                 }
                 cause => cause.is_none_or(StaleCause::needs_safeguards),
@@ -167,7 +173,7 @@ impl Job {
         match &self.plan {
             Some(plan) if !self.rewrite_overrides().allow_mass_delete => {
                 let totals = BTreeMap::from_iter(totals);
-                let is_repair = matches!(self.spec.purpose, JobPurpose::Repair(_));
+                let is_repair = self.spec.repair().is_some();
                 let tables = (0u32..).map(TableNo).zip(&plan.tables).map(|(no, table)| {
                     let mut changes = totals.get(&no).copied().unwrap_or_default();
                     let cause = self.sync_cause(no);
@@ -177,8 +183,8 @@ impl Job {
                     (table, changes)
                 });
                 deletion_limit::check(&self.spec, tables.clone())?;
-                let is_preview = self.spec.preview == Some(RewritePreview::Adoption);
-                if is_preview || (self.spec.adopt && !self.rewrite.has_adopted) {
+                let is_preview = self.spec.preview() == Some(&RewritePreview::Adoption);
+                if is_preview || (self.spec.adopt && !self.syncs.rewrite.has_adopted) {
                     deletion_limit::check_adoption(&self.spec, tables)?;
                 }
                 Ok(())
@@ -189,10 +195,10 @@ impl Job {
 
     /// Returns where rows were saved or, for a dry run, why the real run would stop.
     pub(crate) fn rewrite_notes(&self) -> Vec<String> {
-        let is_repair = matches!(self.spec.purpose, JobPurpose::Repair(_));
-        let is_dry_run = self.spec.preview.is_some() || (is_repair && self.only_reads());
+        let is_repair = self.spec.repair().is_some();
+        let is_dry_run = self.spec.preview().is_some() || (is_repair && self.spec.only_reads());
         if !is_dry_run {
-            return self.rewrite.notes.iter().cloned().collect();
+            return self.syncs.rewrite.notes.iter().cloned().collect();
         }
         let totals = self.verdicts().map(|verdict| {
             let mut counts = verdict.counts;
@@ -205,9 +211,10 @@ impl Job {
         let mut notes = Vec::from_iter(
             refusal.map(|refusal| format!("{}; this requires --allow-mass-delete", refusal.what)),
         );
-        if matches!(self.spec.preview, Some(RewritePreview::Resync(_))) {
+        if matches!(self.spec.preview(), Some(RewritePreview::Resync(_))) {
             let altered = self
-                .changed
+                .verification
+                .schema_changes
                 .iter()
                 .filter(|difference| difference.kind == "column");
             let altered = BTreeSet::from_iter(altered.map(|difference| &difference.object));

@@ -12,7 +12,7 @@ impl State {
         event: NotifyEvent,
         observed_at: Option<Millis>,
     ) -> Result<Applied, Rejected> {
-        let notified = &mut self.job_mut(id)?.notified;
+        let notified = &mut self.job_mut(id)?.monitoring.notified;
         match observed_at {
             Some(at) => notified.insert(event, at),
             None => notified.remove(&event),

@@ -35,7 +35,7 @@ impl Job {
             return;
         }
         if !at_source {
-            self.nulls.target.remove(&table);
+            self.verification.nulls.target.remove(&table);
         }
         let archived = { self.plan.iter() }.any(|plan| plan.target.archive.is_some());
         // An archive indexes its files by the partition that wrote them.
@@ -115,7 +115,7 @@ impl Job {
             return Vec::new();
         };
         let altered = |checkpoint: &Checkpoint| checkpoint.altered.contains_key(&table);
-        if self.followed.as_ref().is_some_and(altered) {
+        if self.cdc.checkpoint.as_ref().is_some_and(altered) {
             // The key bounds predate the table's alteration.
             return Vec::new();
         }
@@ -194,7 +194,7 @@ impl Job {
             let mut columns = plan.table(table).target.columns.iter();
             let counts = self.is_followed() && columns.any(|column| column.auto_increment);
             let is_touched = |checkpoint: &Checkpoint| checkpoint.touched.contains(&table);
-            !counts && !self.followed.as_ref().is_some_and(is_touched)
+            !counts && !self.cdc.checkpoint.as_ref().is_some_and(is_touched)
         })
     }
 
@@ -211,7 +211,7 @@ impl Job {
         let plan = self.plan.clone().expect("indexing follows planning");
         // A reload's foreign keys are validated once its rows are at the same position as the other
         // tables.
-        let later = self.spec.reload.is_some() && plan.target.engine.facts().keys.are_checked;
+        let later = self.spec.is_reload() && plan.target.engine.facts().keys.are_checked;
         let archived = plan.target.archive.is_some();
         if archived || self.spec.has_rows() || later || self.tables.has_skipped() {
             return false;
@@ -270,7 +270,7 @@ impl Job {
     pub(crate) fn drop_tasks(&mut self) {
         self.units
             .drop_tasks_except(|kind| kind.first_member().range().is_some());
-        self.early = EarlyWork::default();
+        self.copy.early = EarlyWork::default();
     }
 
     /// Returns whether all tasks are done and, in the Copying phase, all partitions are committed.

@@ -33,7 +33,7 @@ impl Job {
             {
                 return Ok(self.apply_batch_results(members, results));
             }
-            (TaskKind::Repair { .. }, TaskResult::Done) if self.spec.purpose.is_migration() => {}
+            (TaskKind::Repair { .. }, TaskResult::Done) if self.spec.moves_rows() => {}
             (TaskKind::Repair { range, .. }, TaskResult::Rewritten(digests))
                 if self.uses_snapshot() =>
             {
@@ -68,8 +68,10 @@ impl Job {
             (TaskKind::Objects | TaskKind::CompareViews { .. }, TaskResult::Ported(statuses)) => {
                 self.record_ported_objects(kind, statuses)
             }
-            (TaskKind::Catalogue { .. }, TaskResult::Done) if self.only_reads() => {}
-            (TaskKind::Catalogue { .. }, TaskResult::Violations(tables)) if self.only_reads() => {
+            (TaskKind::Catalogue { .. }, TaskResult::Done) if self.spec.only_reads() => {}
+            (TaskKind::Catalogue { .. }, TaskResult::Violations(tables))
+                if self.spec.only_reads() =>
+            {
                 if let Some(findings) = self.kind.findings_mut() {
                     findings.record_violations(tables);
                 }
@@ -90,8 +92,8 @@ impl Job {
     ) -> Result<Result<(), Failure>, Rejected> {
         match (kind, result) {
             (TaskKind::Inspect { .. }, TaskResult::Inspected(catalog)) => {
-                self.mark = catalog.mark.clone();
-                self.servers.clone_from(&catalog.servers);
+                self.copy.write_counters = catalog.mark.clone();
+                self.servers.expected.clone_from(&catalog.servers);
                 self.catalog = Some(catalog);
             }
             (TaskKind::Settle { .. }, TaskResult::Settled(settled)) => {
@@ -107,16 +109,15 @@ impl Job {
             (TaskKind::Index { table }, TaskResult::Done) => {
                 self.totals[table.0 as usize].indexed = true;
             }
-            (TaskKind::ForeignKeys { table }, TaskResult::Done) => _ = self.noted.remove(table),
+            (TaskKind::ForeignKeys { table }, TaskResult::Done) => {
+                _ = self.notes.tables.remove(table)
+            }
             (
                 TaskKind::ForeignKeys { table } | TaskKind::Drop { table },
                 TaskResult::Noted(notes),
-            ) => _ = self.noted.insert(*table, notes),
-            (TaskKind::Create | TaskKind::Release, TaskResult::Done) => {}
-            (
-                TaskKind::Objects | TaskKind::TakeBack | TaskKind::LargeObjects { .. },
-                TaskResult::Done,
-            ) => {}
+            ) => _ = self.notes.tables.insert(*table, notes),
+            (TaskKind::Create | TaskKind::Objects | TaskKind::TakeBack, TaskResult::Done) => {}
+            (TaskKind::Release | TaskKind::LargeObjects { .. }, TaskResult::Done) => {}
             (TaskKind::Objects, TaskResult::Surveyed(found)) => {
                 self.record_schema_changes(found.changed)
             }
@@ -156,22 +157,22 @@ impl Job {
 
     fn record_write_detection(&mut self, settled: WriteDetectionResult) {
         match settled {
-            WriteDetectionResult::Unmoved => self.source_proof = CopyConsistency::Unmoved,
+            WriteDetectionResult::Unmoved => self.copy.consistency = CopyConsistency::Unmoved,
             WriteDetectionResult::Unknown if self.spec.allow_changing_source => {
-                self.source_proof = CopyConsistency::Waived;
+                self.copy.consistency = CopyConsistency::Waived;
             }
             WriteDetectionResult::Unknown => self.add_source_rereads(),
         }
     }
 
     fn record_table_swap(&mut self, checkpoint: &common::cdc::Checkpoint) {
-        self.reloads.failures_in_a_row = 0;
+        self.cdc.reloads.failures_in_a_row = 0;
         self.reset_ported_objects();
         let dropped = checkpoint
             .joining
             .iter()
             .flat_map(|swap| &swap.foreign_keys);
-        self.dropped_foreign_keys.extend(dropped.cloned());
+        self.notes.dropped_foreign_keys.extend(dropped.cloned());
     }
 
     fn record_secured(&mut self, found: SecuredSource) {

@@ -14,6 +14,7 @@ impl State {
         let now = self.now;
         let job = self.job_mut(id)?;
         let before = job
+            .monitoring
             .throttled
             .take()
             .map_or_else(Vec::new, |known| known.reasons);
@@ -32,7 +33,7 @@ impl State {
             })
             .collect();
         let over = reasons.is_empty() && !before.is_empty();
-        job.throttled = Some(ThrottleRecord {
+        job.monitoring.throttled = Some(ThrottleRecord {
             reasons,
             noted_at: now,
         });

@@ -14,7 +14,7 @@ impl Job {
     /// Updates the plan with the altered and new tables in the checkpoint. Partitions are
     /// unchanged.
     pub(crate) fn revise_plan_tables(&mut self) {
-        let (Some(checkpoint), Some(plan)) = (&self.followed, &self.plan) else {
+        let (Some(checkpoint), Some(plan)) = (&self.cdc.checkpoint, &self.plan) else {
             return;
         };
         let mut revised = BTreeMap::new();
@@ -56,7 +56,7 @@ impl Job {
             return;
         };
         let Some(known) = plan.tables.get(no.0 as usize) else {
-            self.alterations.joining += 1;
+            self.cdc.alterations.joining += 1;
             return;
         };
         let redefines = |change: &TableChange| {
@@ -73,18 +73,19 @@ impl Job {
             return;
         }
         // The syncs of a series of deployments each have a new cause.
-        self.sync_queue.in_a_row = 0;
+        self.syncs.queue.in_a_row = 0;
         self.tables.record(no, TableEvent::Altered);
-        let alterations = &mut *self.alterations;
+        let alterations = &mut *self.cdc.alterations;
         let stored = self
-            .followed
+            .cdc
+            .checkpoint
             .as_ref()
             .and_then(|followed| followed.altered.get(&no));
         let is_reloaded = stored.is_some_and(|stored| stored.split == TableSplit::Elsewhere);
         alterations.counts.altered += u64::from(!is_reloaded);
         alterations.is_late |=
-            self.checkpoints_when_idle && on_source.changes.iter().any(redefines);
-        if self.spec.reverse.is_some() && known.source.place() != table.source.place() {
+            self.cdc.checkpoints_when_idle && on_source.changes.iter().any(redefines);
+        if self.spec.is_reverse() && known.source.place() != table.source.place() {
             let name = known.source.full_name();
             alterations.former_names.entry(no).or_insert(name);
         }

@@ -35,14 +35,14 @@ impl Job {
         if tables.is_empty() {
             return false;
         }
-        if self.is_resyncing() {
+        if self.syncs.is_running() {
             return self.add_sync_step();
         }
         if self.has_task_after_last_change(|kind| matches!(kind, TaskKind::Resync(_))) {
             return false;
         }
         self.sync_without_replay(tables, StaleCause::Unlogged);
-        self.is_resyncing()
+        self.syncs.is_running()
     }
 
     /// Adds the tasks for the foreign keys that have waited for the final sync. Returns false if

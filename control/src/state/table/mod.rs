@@ -113,7 +113,12 @@ impl State {
             let is_gone = matches!(state, TablePhase::Dropped | TablePhase::Excluded);
             let is_reloading = !is_gone && reloaded.contains(&name);
             let suspended = no.and_then(|no| job.tables.state(no).why());
-            let failed = job.reloads.failed.get(&name).map(|why| why.what.as_str());
+            let failed = job
+                .cdc
+                .reloads
+                .failed
+                .get(&name)
+                .map(|why| why.what.as_str());
             TableStatus {
                 no,
                 state: if is_reloading {

@@ -10,7 +10,8 @@ use common::base::id::JobId;
 use common::cdc::lineage::SourceOrigin;
 use common::protocol::recovery_task::ResyncTask;
 use common::protocol::table_sync::SyncMode;
-use common::spec::job::{JobSpec, RewriteOverrides, RewritePreview, exact_pattern};
+use common::spec::job::{JobSpec, RewriteOverrides, exact_pattern};
+use common::verify::RewritePreview;
 
 /// The number of automatic resyncs that may start without one of them finishing.
 const AUTOMATIC_STARTS_MAX: u32 = 3;
@@ -28,13 +29,13 @@ impl State {
             return Err(Rejected::WrongState(unfit));
         }
         // This command also overrides the safeguards of a sync of single tables.
-        let is_stopped = job.sync_mode() == Some(SyncMode::KeptPosition)
+        let is_stopped = job.syncs.mode() == Some(SyncMode::KeptPosition)
             && job.phase() == Phase::Failed
             && job.failure().is_some_and(is_safeguard);
         if !is_stopped {
             job.check_resync_allowed()?;
         }
-        let continues = is_stopped || job.sync_mode() == Some(SyncMode::NewPosition);
+        let continues = is_stopped || job.syncs.mode() == Some(SyncMode::NewPosition);
         let has_failed = job.phase() == Phase::Failed;
         if !continues || job.failure().is_some_and(is_lost_position) {
             self.begin_resync(id, None);
@@ -59,7 +60,7 @@ impl State {
         let applied = self.start_or_continue_resync(id)?;
         let id = self.stream_of(id).map_or(id, |(stream, _)| stream);
         let job = self.existing_job(id);
-        match job.sync_mode() {
+        match job.syncs.mode() {
             Some(SyncMode::KeptPosition) => job
                 .resync_mut()
                 .overrides
@@ -69,12 +70,13 @@ impl State {
         }
         // Repeat the reloads that the safeguards of an earlier resync have stopped.
         let stopped = job
+            .cdc
             .reloads
             .failed
             .iter()
             .filter(|(_, failure)| is_safeguard(failure));
         let patterns = stopped.map(|(table, _)| exact_pattern(table)).collect();
-        job.reloads.queue(patterns);
+        job.cdc.reloads.queue(patterns);
         job.revision += 1;
         Ok(applied)
     }
@@ -94,14 +96,14 @@ impl State {
     /// Starts a resync instead of failing the job, if the job asks for that. Returns whether it did.
     pub(crate) fn resync_automatically(&mut self, id: JobId, failure: &Failure) -> bool {
         let job = self.existing_job(id);
-        let is_hopeless = job.resync.iter().any(|resync| match resync.step {
+        let is_hopeless = job.syncs.latest.iter().any(|resync| match resync.step {
             _ if resync.mode != SyncMode::NewPosition => false,
             ResyncStep::Starting => true,
             ResyncStep::Finished => false,
             _ => resync.restarts + 1 >= AUTOMATIC_STARTS_MAX,
         });
         let applies = job.spec.auto_resync && is_lost_position(failure) && !is_hopeless;
-        let applies = applies && !job.changed_hosts.may_explain(failure);
+        let applies = applies && !job.servers.changed_hosts.may_explain(failure);
         // A wrong `--from` is for the user to judge.
         if !applies || job.phase() == Phase::Creating || job.check_resync_allowed().is_err() {
             return false;
@@ -115,9 +117,9 @@ impl State {
     fn begin_resync(&mut self, id: JobId, failure: Option<Failure>) {
         let job = self.existing_job(id);
         job.begin_sync(SyncMode::NewPosition, BTreeMap::new());
-        job.rewrite.is_automatic = failure.is_some();
+        job.syncs.rewrite.is_automatic = failure.is_some();
         job.spec.overrides = RewriteOverrides::default();
-        job.failover.abandon();
+        job.cdc.failover.abandon();
         self.invalidate_verifications(id);
         self.stop_reading(id);
         self.log(Some(id), EventKind::ResyncStarted { failure });
@@ -126,7 +128,7 @@ impl State {
     /// Starts a running sync again on a new target, because no ledger shows which repairs it has.
     pub(crate) fn repeat_sync(&mut self, id: JobId) {
         let job = self.existing_job(id);
-        match job.sync_mode() {
+        match job.syncs.mode() {
             Some(SyncMode::NewPosition) => self.begin_resync(id, None),
             _ => job.restart_sync(),
         }
@@ -152,18 +154,19 @@ pub(crate) fn is_lost_position(failure: &Failure) -> bool {
 impl Job {
     pub(crate) fn source_origin(&self, is_automatic: bool) -> Option<SourceOrigin> {
         Some(SourceOrigin {
-            start: self.secured.clone()?,
+            start: self.cdc.start.clone()?,
             server: self
                 .servers
+                .expected
                 .as_ref()
                 .and_then(|servers| servers.source.clone()),
-            is_after_cutover: self.spec.reverse.is_some(),
+            is_after_cutover: self.spec.is_reverse(),
             is_automatic,
         })
     }
 
     pub(crate) fn is_starting_resync(&self) -> bool {
-        self.resync.iter().any(|resync| {
+        self.syncs.latest.iter().any(|resync| {
             resync.step == ResyncStep::Starting && resync.mode == SyncMode::NewPosition
         })
     }
@@ -181,7 +184,7 @@ impl Job {
              change rows from other sources"
         } else if !self.is_followed() {
             "the job does not use CDC"
-        } else if self.spec.reload.is_some() {
+        } else if self.spec.is_reload() {
             "this is an internal reload job"
         } else if self.phase() == Phase::CutOver || !self.active_side().is_source() {
             "the job was cut over and has no reverse replication"
@@ -208,7 +211,7 @@ impl Job {
 
     /// Begins the resync with which a job adopts its target, at the job's start position.
     pub(crate) fn begin_adoption(&mut self) {
-        self.resync = Some(Box::new(Resync {
+        self.syncs.latest = Some(Box::new(Resync {
             step: ResyncStep::Copying,
             ..Resync::default()
         }));

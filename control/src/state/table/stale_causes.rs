@@ -48,7 +48,7 @@ impl State {
             job.intent = Intent::Run;
             self.resume(id);
         } else {
-            job.reloads.queue(rest);
+            job.cdc.reloads.queue(rest);
         }
         true
     }
@@ -98,8 +98,8 @@ impl Job {
             .clone()
             .filter(|_| code != Some(Code::SchemaDrift) && !patterns.is_empty())?;
         // If the sync itself has failed, the target's definition may be the cause.
-        let is_about_rows =
-            matches!(code, Some(Code::ReplayMismatch | Code::LogUnusable)) && !self.is_resyncing();
+        let is_about_rows = matches!(code, Some(Code::ReplayMismatch | Code::LogUnusable))
+            && !self.syncs.is_running();
         let spec = self.spec_with_includes(patterns);
         let mut names = spec.choose(
             plan.source.engine,
@@ -141,14 +141,15 @@ impl Job {
         let totals = self.totals[table.0 as usize];
         let applies = !self.may_rebuild(table)
             || self
-                .sync_mode()
+                .syncs
+                .mode()
                 .map_or(2 * totals.committed >= totals.partitions, |mode| {
                     mode == SyncMode::KeptPosition
                 });
         let cause = StaleCause::SchemaChange.added_to(self.sync_cause(table));
         let is_repeated = self.tables.history(table).awaits_alteration;
         let is_stale = applies && !is_repeated && self.mark_stale(table, cause, why);
-        if is_stale && self.is_resyncing() {
+        if is_stale && self.syncs.is_running() {
             self.tables.record(table, TableEvent::Postponed);
         }
         is_stale

@@ -13,6 +13,7 @@ use common::cdc::foreign_key_cascade::MissedCascades;
 use common::plan::TablePlan;
 use common::plan::naming::shell_word;
 use common::schema::{TableSchema, table_hierarchy};
+use common::spec::job::JobPurpose;
 use common::spec::job::{DriftMode, JobSpec, exact_pattern};
 
 /// Maximum number of tables that the remedies of a failure name.
@@ -43,7 +44,7 @@ impl Job {
         for (no, _) in self.tables_matching(&patterns) {
             self.tables.record(no, TableEvent::ReloadQueued(why));
         }
-        self.reloads.queue(patterns);
+        self.cdc.reloads.queue(patterns);
     }
 
     /// Returns the source names of the tables that a reload of this job copies, as far as they are
@@ -89,10 +90,10 @@ impl Job {
             .map(|(table, _)| table.source.full_name());
         let pending = suspended.chain(self.tables.new.iter().cloned());
         let pending: Vec<String> = pending
-            .filter(|name| !self.reloads.failed.contains_key(name))
+            .filter(|name| !self.cdc.reloads.failed.contains_key(name))
             .map(|name| exact_pattern(&name))
             .collect();
-        self.reloads.queue(pending);
+        self.cdc.reloads.queue(pending);
     }
 
     /// Returns the command that retries a failed reload. `key` is a table name, or the user's
@@ -130,6 +131,7 @@ impl Job {
             .suspended_tables()
             .map(|(table, _)| exact_pattern(&table.source.full_name()));
         let new_tables = self
+            .cdc
             .reloads
             .failed
             .keys()
@@ -137,7 +139,7 @@ impl Job {
         let patterns = left
             .chain(new_tables.map(|name| exact_pattern(name)))
             .collect();
-        self.reloads.queue(patterns);
+        self.cdc.reloads.queue(patterns);
     }
 
     /// Returns the suspended tables that only a reload can resume.
@@ -166,10 +168,11 @@ impl Job {
         self.record_excluded_parents();
         for (no, name) in self.excluded() {
             self.tables.record(no, TableEvent::Excluded);
-            self.reloads.withdraw(&exact_pattern(&name));
+            self.cdc.reloads.withdraw(&exact_pattern(&name));
         }
         self.tables.new.retain(|name| !self.spec.excludes(name));
-        self.reloads
+        self.cdc
+            .reloads
             .failed
             .retain(|name, _| !self.spec.excludes(name));
     }
@@ -182,7 +185,9 @@ impl Job {
         };
         let tables = || plan.tables.iter().map(|table| &table.source);
         let mut rest = self.spec_with_includes(&[]);
-        rest.reload = None;
+        if rest.is_reload() {
+            rest.purpose = JobPurpose::Migrate;
+        }
         let selected = rest.choose(plan.source.engine, tables());
         let named = (0u32..)
             .map(TableNo)
@@ -248,7 +253,7 @@ impl Job {
     /// Returns the command that reloads the table, or `None` if this job cannot reload it now.
     pub(crate) fn reload_remedy(&self, table: TableNo) -> Option<Remedy> {
         let spec = &self.spec;
-        let is_own = spec.reload.is_none() && !spec.target.is_archive();
+        let is_own = !spec.is_reload() && !spec.target.is_archive();
         let may = is_own
             && (spec.makes_tables() || spec.mirrors_schema())
             && self.is_followed()
@@ -287,7 +292,7 @@ impl Job {
         let recreated = self.tables_dropped_on_source().into_iter();
         let recreated = recreated.filter(|name| self.tables.new.contains(name));
         left.extend(recreated.map(|name| (name, "the table was dropped and recreated".to_owned())));
-        for (name, failure) in &self.reloads.failed {
+        for (name, failure) in &self.cdc.reloads.failed {
             match left.iter_mut().find(|(known, _)| known == name) {
                 Some((_, why)) => why.clone_from(&failure.what),
                 // The final verification reports the table, unless it has been copied by other
@@ -302,14 +307,14 @@ impl Job {
         }
         let (first, _) = left
             .iter()
-            .min_by_key(|(name, _)| !self.reloads.has_caused_failure(name))?
+            .min_by_key(|(name, _)| !self.cdc.reloads.has_caused_failure(name))?
             .clone();
         let messages: Vec<String> = { left.iter() }
             .map(|(name, why)| format!("table {name} is out of sync with the source: {why}"))
             .collect();
         let what = format!("{} (all other tables are replicated)", messages.join("; "));
         let mut failure = Failure::new(Code::SchemaDrift, what);
-        failure.add_remedies(match self.reloads.failed.get(&first) {
+        failure.add_remedies(match self.cdc.reloads.failed.get(&first) {
             Some(why) => self.failed_reload_remedies(&first, why),
             None => vec![Remedy::from(self.spec.reload_action(&first)).for_tables(&first)],
         });
@@ -320,12 +325,13 @@ impl Job {
     /// could not be copied.
     pub(crate) fn with_reload_error(&self, mut failure: Failure, missed: &[&str]) -> Failure {
         let failed = self
+            .cdc
             .reloads
             .failed
             .iter()
             .filter(|(table, _)| missed.contains(&table.as_str()));
         if let Some((table, why)) =
-            failed.min_by_key(|(table, _)| !self.reloads.has_caused_failure(table))
+            failed.min_by_key(|(table, _)| !self.cdc.reloads.has_caused_failure(table))
         {
             failure
                 .what
@@ -343,13 +349,14 @@ impl Job {
             .map(|table| table.name.as_str());
         let failed = names
             .clone()
-            .filter_map(|name| Some((name, self.reloads.failed.get(name)?)));
+            .filter_map(|name| Some((name, self.cdc.reloads.failed.get(name)?)));
         if let Some((name, why)) =
-            failed.min_by_key(|(name, _)| !self.reloads.has_caused_failure(name))
+            failed.min_by_key(|(name, _)| !self.cdc.reloads.has_caused_failure(name))
         {
             // One table fails all that were reloaded with it.
             let failed_alike = |other: &&str| {
-                self.reloads
+                self.cdc
+                    .reloads
                     .failed
                     .get(*other)
                     .is_some_and(|failure| failure.what == why.what)
@@ -363,7 +370,7 @@ impl Job {
             let again = self.spec.reload_action(&retried.join(","));
             let mut remedies = self.remedies_with_retry(name, why, again.into());
             // After a cutover, only a new table that cannot be translated can be excluded.
-            let may_exclude = self.spec.reverse.is_none()
+            let may_exclude = !self.spec.is_reverse()
                 || (self.spec.translates_schema() && self.tables.new.contains(name));
             remedies.retain(|remedy| may_exclude || remedy.kind() != StepKind::ExcludeTable);
             return remedies;
@@ -402,7 +409,7 @@ impl Job {
         // If the cause is unknown, the user chooses among the tables, with the help of the message.
         let suspects = match &why.table {
             Some(cause) => vec![cause],
-            None => Vec::from_iter(self.reloads.sharing(why).take(NAMES_MAX)),
+            None => Vec::from_iter(self.cdc.reloads.sharing(why).take(NAMES_MAX)),
         };
         fixes.extend(suspects.into_iter().map(|name| {
             let pattern = shell_word(&exact_pattern(name));

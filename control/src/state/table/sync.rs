@@ -21,13 +21,13 @@ impl State {
     /// no such step.
     pub(crate) fn advance_sync(&mut self, id: JobId) -> bool {
         let job = self.existing_job(id);
-        let Some(mode) = job.sync_mode() else {
+        let Some(mode) = job.syncs.mode() else {
             return false;
         };
         if job.add_sync_step() {
             return true;
         }
-        if job.is_resyncing() || mode == SyncMode::NoReplay {
+        if job.syncs.is_running() || mode == SyncMode::NoReplay {
             return false;
         }
         let (rows, stage) = (job.resync_mut().rows, job.stage);
@@ -43,7 +43,8 @@ impl Job {
     /// Returns the progress of the running or the most recent sync with a replay.
     pub fn resync_status(&self) -> Option<ResyncStatus> {
         let resync = self
-            .resync
+            .syncs
+            .latest
             .as_deref()
             .filter(|resync| resync.mode != SyncMode::NoReplay)?;
         let pending = match resync.step {
@@ -59,31 +60,16 @@ impl Job {
         })
     }
 
-    pub(crate) fn running_sync(&self) -> Option<&Resync> {
-        self.resync
-            .as_deref()
-            .filter(|sync| sync.step != ResyncStep::Finished)
-    }
-
     pub(super) fn resync_mut(&mut self) -> &mut Resync {
-        self.resync
+        self.syncs
+            .latest
             .as_mut()
             .expect("resync tasks run only during a resync")
     }
 
-    /// Returns whether a sync of any mode is running.
-    pub fn is_resyncing(&self) -> bool {
-        self.running_sync().is_some()
-    }
-
-    /// Returns the mode of the running sync.
-    pub(crate) fn sync_mode(&self) -> Option<SyncMode> {
-        self.running_sync().map(|sync| sync.mode)
-    }
-
     /// Returns why the running sync covers the table, if it does.
     pub(crate) fn sync_cause(&self, table: TableNo) -> Option<StaleCause> {
-        match self.sync_mode()? {
+        match self.syncs.mode()? {
             SyncMode::NewPosition => Some(StaleCause::LostPosition),
             _ => match self.tables.state(table) {
                 TableState::Syncing(cause) => Some(*cause),
@@ -93,20 +79,24 @@ impl Job {
     }
 
     pub(crate) fn sync_context(&self) -> Option<SyncContext> {
-        self.resync.as_ref().map(|sync| SyncContext {
+        self.syncs.latest.as_ref().map(|sync| SyncContext {
             mode: sync.mode,
             tables: self.tables.syncing().collect(),
             request: sync.request.clone(),
             step_task: self.sync_step().map(|(task, _)| task),
-            new_target: self.sync_queue.has_new_target.then(|| self.finished_work()),
+            new_target: self
+                .syncs
+                .queue
+                .has_new_target
+                .then(|| self.finished_work()),
         })
     }
 
     fn finished_work(&self) -> FinishedWork {
-        let reported = self.followed.as_ref();
+        let reported = self.cdc.checkpoint.as_ref();
         let swap = reported.and_then(|checkpoint| checkpoint.joining.as_deref());
         FinishedWork {
-            sealed: self.sync_queue.sealed,
+            sealed: self.syncs.queue.sealed,
             position: reported
                 .map(|checkpoint| checkpoint.position.order)
                 .unwrap_or_default(),
@@ -125,8 +115,9 @@ impl Job {
     /// Returns the safeguards that do not apply to the rows that the job rewrites now.
     pub(crate) fn rewrite_overrides(&self) -> RewriteOverrides {
         let Some(sync) = self
-            .running_sync()
-            .filter(|sync| sync.mode != SyncMode::NewPosition && self.spec.purpose.is_migration())
+            .syncs
+            .running()
+            .filter(|sync| sync.mode != SyncMode::NewPosition && self.spec.moves_rows())
         else {
             return self.spec.overrides;
         };
@@ -145,15 +136,16 @@ impl Job {
     /// Replaces the job's sync by a new one. The caller must drop the tasks of an unfinished one.
     pub(super) fn begin_sync(&mut self, mode: SyncMode, tables: BTreeMap<TableNo, StaleCause>) {
         self.revise_cascades();
-        let interrupts = self.sync_mode() == Some(mode);
-        let keeps_ledger =
-            mode != SyncMode::NewPosition && self.resync.iter().all(|resync| resync.keeps_ledger);
-        let previous = *self.resync.take().unwrap_or_default();
+        let interrupts = self.syncs.mode() == Some(mode);
+        let keeps_ledger = mode != SyncMode::NewPosition
+            && self.syncs.latest.iter().all(|resync| resync.keeps_ledger);
+        let previous = *self.syncs.latest.take().unwrap_or_default();
         let mut request = previous.request;
         let mut overrides = previous.overrides.filter(|_| interrupts);
         self.cover_tables(mode, tables);
         if let Some(queued) = self
-            .sync_queue
+            .syncs
+            .queue
             .request
             .take_if(|_| mode != SyncMode::NoReplay)
         {
@@ -163,7 +155,7 @@ impl Job {
         // Starting a resync changes the revision only when it has its position.
         self.revision += u32::from(mode != SyncMode::NewPosition);
         self.restart_rewrite();
-        self.resync = Some(Box::new(Resync {
+        self.syncs.latest = Some(Box::new(Resync {
             mode,
             request,
             overrides,
@@ -205,7 +197,8 @@ impl Job {
     /// Starts a running sync of chosen tables again, with the tables that have become stale since.
     pub(crate) fn restart_sync(&mut self) {
         let Some(mode) = self
-            .sync_mode()
+            .syncs
+            .mode()
             .filter(|mode| *mode != SyncMode::NewPosition)
         else {
             return;
@@ -231,7 +224,7 @@ impl Job {
 
     /// Ends a sync without a replay, whose tasks the caller drops. The next sync fences its parts.
     pub(crate) fn abandon_sync(&mut self) {
-        if self.sync_mode() == Some(SyncMode::NoReplay) {
+        if self.syncs.mode() == Some(SyncMode::NoReplay) {
             let mut unfinished = Vec::from_iter(self.pending_resync_parts().map(|part| part.table));
             unfinished.retain(|no| !self.plan.iter().any(|plan| plan.is_deferred(*no)));
             self.finish_sync();
@@ -250,7 +243,8 @@ impl Job {
     /// there are none; a sync that needs no more has then finished.
     pub(crate) fn add_sync_step(&mut self) -> bool {
         let Some(sync) = self
-            .running_sync()
+            .syncs
+            .running()
             .filter(|_| self.phase() != Phase::Creating)
         else {
             return false;
@@ -302,20 +296,20 @@ impl Job {
 
     fn finish_sync(&mut self) {
         self.finish_sync_request();
-        if self.sync_mode() == Some(SyncMode::KeptPosition) {
+        if self.syncs.mode() == Some(SyncMode::KeptPosition) {
             let synced = self
                 .tables
                 .syncing()
                 .filter(|(_, cause)| *cause != StaleCause::Requested)
                 .count();
-            self.alterations.counts.synced += synced as u64;
+            self.cdc.alterations.counts.synced += synced as u64;
         }
-        self.sync_queue.has_new_target &= self.sync_mode() == Some(SyncMode::NoReplay);
+        self.syncs.queue.has_new_target &= self.syncs.mode() == Some(SyncMode::NoReplay);
         // Workers must forget the tables and overrides of this sync.
-        self.revision += u32::from(self.sync_mode() != Some(SyncMode::NewPosition));
+        self.revision += u32::from(self.syncs.mode() != Some(SyncMode::NewPosition));
         self.resync_mut().step = ResyncStep::Finished;
         self.tables.record_for_all(TableEvent::SyncEnded);
-        self.rewrite.equal.clear();
+        self.syncs.rewrite.equal.clear();
     }
 
     pub(super) fn add_resync_task(&mut self, task: ResyncTask) {
@@ -323,13 +317,13 @@ impl Job {
     }
 
     fn add_step_task(&mut self, step: SyncStep) {
-        if step != SyncStep::Prepare && self.sync_mode() != Some(SyncMode::NoReplay) {
+        if step != SyncStep::Prepare && self.syncs.mode() != Some(SyncMode::NoReplay) {
             self.stop_log_retention();
         }
         let task = ResyncTask::Step {
             step,
             // A job without CDC has no position, and its task only fences lanes.
-            from: self.secured.clone().unwrap_or_else(|| StartPosition {
+            from: self.cdc.start.clone().unwrap_or_else(|| StartPosition {
                 position: Position::default(),
                 identity: String::new(),
             }),
@@ -376,8 +370,8 @@ impl Job {
                 self.plan_sync_parts();
             }
             (SyncStep::Seal, TaskResult::Done) => {
-                if self.sync_mode() == Some(SyncMode::NewPosition) {
-                    self.rewrite.has_adopted = self.spec.adopt;
+                if self.syncs.mode() == Some(SyncMode::NewPosition) {
+                    self.syncs.rewrite.has_adopted = self.spec.adopt;
                     for table in Vec::from_iter(self.tables.skipped()) {
                         self.tables.record(table, TableEvent::SkippedByResync);
                     }
@@ -387,7 +381,7 @@ impl Job {
                 sync.snapshots.clear();
                 if sync.mode != SyncMode::NoReplay {
                     sync.step = ResyncStep::Replaying;
-                    self.sync_queue.sealed = self.sync_step().map(|(task, _)| task);
+                    self.syncs.queue.sealed = self.sync_step().map(|(task, _)| task);
                 }
             }
             (SyncStep::Finish, TaskResult::Done) => {}
@@ -434,13 +428,13 @@ impl Job {
                     !checkpoint.altered.contains_key(no) && !checkpoint.apart.aside.contains_key(no)
                 }));
                 let position = checkpoint.position.clone();
-                self.failover.restart_at(position.clone());
+                self.cdc.failover.restart_at(position.clone());
                 self.record_start_position(StartPosition { position, identity }, None);
                 // Positions before and after a resync cannot be compared.
                 self.adopt_checkpoint(*checkpoint);
                 self.reload_outdated_tables(&outdated);
-                self.servers = Some(servers);
-                self.changed_hosts = Default::default();
+                self.servers.expected = Some(servers);
+                self.servers.changed_hosts = Default::default();
                 self.revision += 1;
                 let resync = self.resync_mut();
                 resync.step = ResyncStep::Copying;

@@ -28,7 +28,8 @@ impl Job {
     /// Returns the parts of replicated tables that are not repaired yet.
     pub(crate) fn pending_resync_parts(&self) -> impl Iterator<Item = &ResyncPart> {
         let parts = self
-            .running_sync()
+            .syncs
+            .running()
             .into_iter()
             .flat_map(|sync| sync.pending.values());
         parts.filter(|part| self.is_syncing(part.table))
@@ -41,7 +42,8 @@ impl Job {
     /// Returns the lanes of the parts that were assigned to a worker but never finished, in order.
     pub(super) fn abandoned_lanes(&self) -> Vec<u32> {
         let is_pending = |lane: &u32| {
-            self.resync
+            self.syncs
+                .latest
                 .iter()
                 .any(|resync| resync.pending.contains_key(lane))
         };
@@ -65,7 +67,7 @@ impl Job {
 
     /// Returns the ranges to which the sync restricts the tables whose cause is `Requested`.
     pub(crate) fn requested_ranges(&self) -> &[TableRange] {
-        let request = self.running_sync().and_then(|sync| sync.request.as_ref());
+        let request = self.syncs.running().and_then(|sync| sync.request.as_ref());
         match (&self.spec.purpose, request) {
             (JobPurpose::Repair(options), _) => options.ranges.as_slice(),
             (_, Some(request)) => request.ranges.as_slice(),
@@ -140,7 +142,7 @@ impl Job {
         }
         for part in parts.iter().filter(|part| tables.contains(&part.table)) {
             self.resync_mut().pending.remove(&part.lane);
-            self.rewrite.forget_part(part.lane);
+            self.syncs.rewrite.forget_part(part.lane);
         }
         for table in tables {
             let mut whole = self.add_pending_part(table, None);
@@ -161,7 +163,7 @@ impl Job {
         let writes = self.rewrite_stage() != RewriteStage::Comparing;
         self.resync_mut().may_have_written |= writes;
         let may_displace =
-            self.has_unique_indexes() && self.sync_mode() != Some(SyncMode::NoReplay);
+            self.has_unique_indexes() && self.syncs.mode() != Some(SyncMode::NoReplay);
         // A part that has not run may hold stale rows. The replay would not restore their repaired
         // versions if a slow worker displaced those instead.
         let unrepaired = parts.iter().filter(|part| part.rejections == 0);
@@ -211,12 +213,13 @@ impl Job {
             findings.record_repaired_rows(part.table, rows);
         }
         if self
-            .sync_queue
+            .syncs
+            .queue
             .outcome
             .iter()
             .any(|outcome| !outcome.is_finished)
         {
-            *self.sync_queue.repaired.entry(part.table).or_default() += rows;
+            *self.syncs.queue.repaired.entry(part.table).or_default() += rows;
         }
     }
 }

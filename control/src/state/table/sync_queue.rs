@@ -31,8 +31,8 @@ impl State {
             .check_sync_request(&request)
             .map_err(Rejected::Refused)?;
         let has_failed = job.phase() == Phase::Failed;
-        let served = job.running_sync().and_then(|sync| sync.request.as_ref());
-        match job.sync_queue.request.as_ref().or(served) {
+        let served = job.syncs.running().and_then(|sync| sync.request.as_ref());
+        match job.syncs.queue.request.as_ref().or(served) {
             // A retry of a request whose response was lost.
             Some(pending) if *pending == request => {}
             // The running sync still needs the ranges and the selection of its request.
@@ -69,9 +69,9 @@ impl State {
     /// Returns the progress of the most recent request to sync tables of a job.
     pub fn sync_outcome(&self, id: JobId) -> Option<SyncOutcome> {
         let job = self.stream_of(id).map(|(_, job)| job).or(self.job(id))?;
-        let mut outcome = job.sync_queue.outcome.clone()?;
+        let mut outcome = job.syncs.queue.outcome.clone()?;
         outcome.notes = job.rewrite_notes();
-        let (plan, repaired) = (job.plan.as_ref()?, job.sync_queue.repaired.iter());
+        let (plan, repaired) = (job.plan.as_ref()?, job.syncs.queue.repaired.iter());
         outcome.rows = repaired
             .map(|(no, rows)| (plan.table(*no).source.full_name(), *rows))
             .collect();
@@ -87,9 +87,9 @@ impl State {
         let job = &self.jobs[&id];
         let is_ready = job.phase() == Phase::Following
             && job.ending().is_none()
-            && job.restored.is_none()
-            && !job.is_on_hold
-            && !job.is_resyncing()
+            && job.restore.stage.is_none()
+            && !job.cdc.is_on_hold
+            && !job.syncs.is_running()
             && job.needs_sync()
             && !job.awaits_source()
             && self.cutover_owner(id).is_none();
@@ -114,7 +114,7 @@ impl State {
     pub(crate) fn begin_due_sync(&mut self, id: JobId) -> bool {
         let due = self.due_sync(id);
         let job = self.existing_job(id);
-        let in_a_row = std::mem::take(&mut job.sync_queue.in_a_row);
+        let in_a_row = std::mem::take(&mut job.syncs.queue.in_a_row);
         let Some(tables) = due else {
             return false;
         };
@@ -127,7 +127,7 @@ impl State {
         if in_a_row >= CONFLICTING_SYNCS_MAX {
             job.defer_conflicting_tables(&tables);
         }
-        job.sync_queue.in_a_row = in_a_row + 1;
+        job.syncs.queue.in_a_row = in_a_row + 1;
         job.begin_sync(SyncMode::KeptPosition, tables);
         self.log(Some(id), EventKind::ResyncStarted { failure });
         self.restart_stage(id, Stage::Following);
@@ -138,7 +138,7 @@ impl State {
     /// continues. Returns whether it did.
     pub(crate) fn give_up_sync_request(&mut self, id: JobId, failure: &Failure) -> bool {
         let job = self.existing_job(id);
-        let (Some(sync), Some(plan)) = (job.running_sync(), &job.plan) else {
+        let (Some(sync), Some(plan)) = (job.syncs.running(), &job.plan) else {
             return false;
         };
         let requested: BTreeSet<TableNo> = job
@@ -155,16 +155,15 @@ impl State {
             failure.code,
             Code::TargetActive | Code::StateDirFull | Code::TargetRejected | Code::ReplayMismatch
         );
-        let is_repairing = sync.step == ResyncStep::Repairing
-            && job.spec.purpose.is_migration()
-            && job.ending().is_none();
+        let is_repairing =
+            sync.step == ResyncStep::Repairing && job.spec.moves_rows() && job.ending().is_none();
         if !is_refusal || !is_repairing || !is_replayable || requested.is_empty() {
             return false;
         }
         for table in requested {
             job.tables.record(table, TableEvent::SyncEnded);
         }
-        job.sync_queue.outcome.get_or_insert_default().failure = Some(failure.clone());
+        job.syncs.queue.outcome.get_or_insert_default().failure = Some(failure.clone());
         job.restart_rewrite();
         job.revision += 1;
         self.restart_stage(id, Stage::Following);
@@ -183,7 +182,7 @@ impl Job {
 
     /// Returns the tables of the request that the next sync serves.
     pub(super) fn requested_tables(&self) -> BTreeSet<TableNo> {
-        let (Some(request), Some(plan)) = (&self.sync_queue.request, &self.plan) else {
+        let (Some(request), Some(plan)) = (&self.syncs.queue.request, &self.plan) else {
             return BTreeSet::new();
         };
         let names = BTreeSet::from_iter(request.ranges.iter().map(|range| &range.table));
@@ -193,8 +192,8 @@ impl Job {
     }
 
     pub(crate) fn needs_sync(&self) -> bool {
-        self.sync_queue.request.is_some()
-            || self.sync_queue.has_new_target
+        self.syncs.queue.request.is_some()
+            || self.syncs.queue.has_new_target
             || self.stale_tables().next().is_some()
     }
 
@@ -237,7 +236,7 @@ impl Job {
             if let Some(why) = state.why().filter(|_| state.is_beyond_sync()) {
                 let what = format!("table {name} is not being replicated: {why}");
                 let mut failure = Failure::new(Code::WrongState, what);
-                if let Some(why) = self.reloads.failed.get(name) {
+                if let Some(why) = self.cdc.reloads.failed.get(name) {
                     failure.what += &format!("; its reload failed: {}", why.what);
                     failure.add_remedies(self.failed_reload_remedies(name, why));
                 }
@@ -254,7 +253,7 @@ impl Job {
         tables: BTreeSet<TableNo>,
     ) -> Result<(), Failure> {
         let has_failed = self.phase() == Phase::Failed;
-        let step = self.running_sync().map(|sync| sync.step);
+        let step = self.syncs.running().map(|sync| sync.step);
         if has_failed && (self.stage < Stage::Following || step == Some(ResyncStep::Replaying)) {
             // The failed replay runs first, and would stop at the same change.
             let partial = request
@@ -273,11 +272,11 @@ impl Job {
         for table in tables {
             self.tables.record(table, TableEvent::RetryDue);
         }
-        let queue = &mut self.sync_queue;
+        let queue = &mut self.syncs.queue;
         queue.request = Some(request);
         queue.repaired.clear();
         (queue.outcome, queue.in_a_row) = (Some(SyncOutcome::default()), 0);
-        if has_failed && self.sync_mode() == Some(SyncMode::KeptPosition) {
+        if has_failed && self.syncs.mode() == Some(SyncMode::KeptPosition) {
             self.restart_sync();
         }
         Ok(())
@@ -286,12 +285,12 @@ impl Job {
     /// Ends the request that the running sync serves, unless a newer one has replaced it.
     pub(super) fn finish_sync_request(&mut self) {
         let served = self.resync_mut().request.take();
-        let Some(request) = served.filter(|_| self.sync_queue.request.is_none()) else {
+        let Some(request) = served.filter(|_| self.syncs.queue.request.is_none()) else {
             return;
         };
         // A table may have been altered meanwhile.
         let skipped = self.check_sync_request(&request).err();
-        let outcome = self.sync_queue.outcome.get_or_insert_default();
+        let outcome = self.syncs.queue.outcome.get_or_insert_default();
         outcome.is_finished = true;
         outcome.failure = outcome.failure.take().or(skipped);
     }

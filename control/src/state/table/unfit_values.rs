@@ -58,11 +58,8 @@ impl State {
         let old = &self.jobs[&old];
         let (Some(plan), Some(checkpoint), true) = (
             &old.plan,
-            &old.followed,
-            old.spec
-                .reverse
-                .iter()
-                .any(|reverse| reverse.feeds.is_source()),
+            &old.cdc.checkpoint,
+            old.spec.fed_side().is_source(),
         ) else {
             return;
         };
@@ -96,7 +93,7 @@ impl Job {
     fn due_retries(&self, now: Millis) -> impl Iterator<Item = TableNo> + '_ {
         self.tables
             .due_retries(now)
-            .filter(|_| !self.is_resyncing())
+            .filter(|_| !self.syncs.is_running())
     }
 
     /// Takes a table out of the running sync if one of its rows has caused the failure of the task.
@@ -111,7 +108,7 @@ impl Job {
             return false;
         };
         let (table, cause) = (part.table, self.sync_cause(part.table));
-        let applies = self.sync_mode() == Some(SyncMode::KeptPosition)
+        let applies = self.syncs.mode() == Some(SyncMode::KeptPosition)
             && plan.awaits_correction(&self.spec, plan.table(table), failure)
             && (cause != Some(StaleCause::Requested) || failure.names_a_value());
         // Without a cause, another part of the table has failed first.
@@ -129,7 +126,7 @@ impl Job {
         self.tables
             .record(table, TableEvent::Unfit(now.plus(delay_ms)));
         if !self.requested_ranges().is_empty() {
-            self.sync_queue.outcome.get_or_insert_default().failure = Some(failure.clone());
+            self.syncs.queue.outcome.get_or_insert_default().failure = Some(failure.clone());
         }
         true
     }
@@ -164,13 +161,7 @@ impl Job {
              correct or delete the row on the active side",
             suspension.why
         );
-        if self
-            .spec
-            .reverse
-            .iter()
-            .any(|reverse| reverse.feeds.is_source())
-            && needs_rounding(table)
-        {
+        if self.spec.fed_side().is_source() && needs_rounding(table) {
             text.push_str(", or add --accept 'reverse-rounding:*' if rounding makes it fit");
         }
         suspension.stale_cause().map(|_| text)

@@ -40,7 +40,8 @@ impl Job {
     /// Marks the tables of the checkpoint's schema changes, except for the `known` changes.
     pub(crate) fn record_unverified_tables(&mut self, known: &[SchemaChange]) {
         let reported = self
-            .followed
+            .cdc
+            .checkpoint
             .iter()
             .flat_map(|checkpoint| &checkpoint.schema_changes);
         let new =

@@ -62,13 +62,15 @@ impl Job {
 
     fn record_split(&mut self, table: TableNo, split: &KeySample) -> Range<u32> {
         let first = self.range_count();
-        self.comparison_splits.insert(first, (table, split.clone()));
+        self.verification
+            .splits
+            .insert(first, (table, split.clone()));
         first..self.range_count()
     }
 
     /// Returns the number of planned ranges and parts.
     pub(super) fn range_count(&self) -> u32 {
-        match self.comparison_splits.last_key_value() {
+        match self.verification.splits.last_key_value() {
             Some((first, (_, split))) => first + split.bounds.len() as u32 + 1,
             None => self.units.index().layout.len() as u32,
         }
@@ -76,7 +78,7 @@ impl Job {
 
     /// Returns the table and bounds of a planned range or a part.
     pub(crate) fn range_spec(&self, range: u32) -> Option<PartitionSpec> {
-        let Some((first, (table, split))) = self.comparison_splits.range(..=range).next_back()
+        let Some((first, (table, split))) = self.verification.splits.range(..=range).next_back()
         else {
             return self.partition_spec(PartitionNo(range));
         };
@@ -86,7 +88,7 @@ impl Job {
 
     /// Returns the ranges in which a table was compared, merged to a bounded number.
     pub(crate) fn compared_ranges(&self, table: TableNo) -> Option<PartitionSpec> {
-        let mut splits = self.comparison_splits.iter();
+        let mut splits = self.verification.splits.iter();
         let Some((first, (_, split))) = splits.find(|(_, (no, _))| *no == table) else {
             return self.coverage_spec(table);
         };
@@ -99,7 +101,8 @@ impl Job {
 
     /// Returns the tables that are compared in hash slices.
     pub(super) fn sliced_tables(&self) -> impl Iterator<Item = TableNo> {
-        self.comparison_splits
+        self.verification
+            .splits
             .values()
             .filter_map(|(table, split)| {
                 let plan = self.plan.as_ref()?.tables.get(table.0 as usize)?;

@@ -20,7 +20,7 @@ impl Job {
     /// creates its metadata tables.
     pub(crate) fn plan_ranges(&mut self) -> Stage {
         self.units.reset_partitions(0);
-        self.comparison_splits.clear();
+        self.verification.splits.clear();
         self.reindex();
         let ranges = self.ranges().into_iter();
         let tables = ranges.filter_map(|range| self.table_of_range(range));
@@ -29,14 +29,14 @@ impl Job {
             *findings = planned;
         }
         match self.kind {
-            Kind::Repair(_) if self.only_reads() => Stage::Repairing,
+            Kind::Repair(_) if self.spec.only_reads() => Stage::Repairing,
             Kind::Repair(_) => Stage::Creating,
             _ => Stage::Verifying,
         }
     }
 
     pub(crate) fn begin_comparison_stage(&mut self) {
-        if self.only_reads() {
+        if self.spec.only_reads() {
             self.add_range_tasks();
         } else if self.stage == Stage::Creating {
             self.units.add_task(TaskKind::Create);
@@ -49,7 +49,9 @@ impl Job {
             Stage::Creating => NextStep::Enter(Stage::Repairing),
             Stage::Verifying if self.add_row_counts(Job::counts_after_verify) => NextStep::Continue,
             Stage::Verifying if self.add_key_validation() => NextStep::Continue,
-            Stage::Repairing if !self.only_reads() && self.add_repair_step() => NextStep::Continue,
+            Stage::Repairing if !self.spec.only_reads() && self.add_repair_step() => {
+                NextStep::Continue
+            }
             _ => NextStep::Complete,
         }
     }
@@ -68,7 +70,7 @@ impl Job {
             .collect();
         let repairs = matches!(self.kind, Kind::Repair(_));
         for range in self.ranges() {
-            if done.contains(&range) && !self.rewrite.awaits_rewrite(range) {
+            if done.contains(&range) && !self.syncs.rewrite.awaits_rewrite(range) {
                 continue;
             }
             self.units.add_task(if repairs {
@@ -85,7 +87,7 @@ impl Job {
 
     /// Starts the next step of a repair job: sync, keys, comparison. Returns false once all are done.
     fn add_repair_step(&mut self) -> bool {
-        if self.resync.is_none() {
+        if self.syncs.latest.is_none() {
             let names =
                 BTreeSet::from_iter(self.requested_ranges().iter().map(|range| &range.table));
             let planned = self.plan.iter().flat_map(|plan| &plan.tables);
@@ -99,7 +101,11 @@ impl Job {
         }
         let has_keys =
             |task: &Task| task.kind == TaskKind::Objects && task.stage == TaskStage::Done;
-        if self.spec.repairs_schema && !self.units.task_list().iter().any(has_keys) {
+        let repairs_schema = self
+            .spec
+            .repair()
+            .is_some_and(|repair| repair.repairs_schema);
+        if repairs_schema && !self.units.task_list().iter().any(has_keys) {
             self.units.add_task(TaskKind::Objects);
             return true;
         }

@@ -19,10 +19,10 @@ impl Job {
         }
         if self.has_legacy_plan() {
             // The catalog cannot be compared with this plan, so the change log decides which tables changed.
-            self.unmoved = (0..self.totals.len() as u32).map(TableNo).collect();
+            self.verification.unwritten = (0..self.totals.len() as u32).map(TableNo).collect();
             return self.add_verification_tasks();
         }
-        let counters = self.mark.clone();
+        let counters = self.copy.write_counters.clone();
         self.units.add_task(TaskKind::Catalogue { mark: counters });
     }
 
@@ -40,7 +40,7 @@ impl Job {
 
     /// Returns whether a source snapshot from the end of the replay can still serve the job.
     pub(crate) fn awaits_verification(&self) -> bool {
-        (self.complete || self.plan.iter().any(|plan| plan.follow != FollowMode::Live))
+        (self.cdc.is_completing || self.plan.iter().any(|plan| plan.follow != FollowMode::Live))
             && self.plan.iter().any(|plan| plan.strategy.checks_columns)
             && self.intent == Intent::Run
             && self.ending().is_none()
@@ -52,12 +52,15 @@ impl Job {
     /// Compares the unconfirmed tables once more, in the only process that may have the replay's
     /// snapshot. Returns whether there are any.
     fn repeat_on_replay_worker(&mut self) -> bool {
-        let Some((worker, false)) = self.replay_worker.filter(|_| !self.unconfirmed.is_empty())
+        let Some((worker, false)) = self
+            .verification
+            .replay_worker
+            .filter(|_| !self.verification.unconfirmed.is_empty())
         else {
             return false;
         };
-        self.replay_worker = Some((worker, true));
-        for table in std::mem::take(&mut self.unconfirmed) {
+        self.verification.replay_worker = Some((worker, true));
+        for table in std::mem::take(&mut self.verification.unconfirmed) {
             let totals = &mut self.totals[table.0 as usize];
             (totals.written_since, totals.rows_compared) = (false, 0);
             self.add_table_comparison(table);
@@ -69,15 +72,18 @@ impl Job {
     /// all rows are compared with the current source, unless write counters or row versions show
     /// that they are unchanged.
     fn add_verification_tasks(&mut self) {
-        self.comparison_splits.clear();
-        self.unconfirmed.clear();
-        self.replay_worker = self.replay_worker.map(|(worker, _)| (worker, false));
+        self.verification.splits.clear();
+        self.verification.unconfirmed.clear();
+        self.verification.replay_worker = self
+            .verification
+            .replay_worker
+            .map(|(worker, _)| (worker, false));
         for totals in self.totals.iter_mut() {
             totals.verified = false;
             totals.written_since = false;
             totals.rows_compared = 0;
         }
-        let has_log = self.followed.is_some() && self.secured.is_some();
+        let has_log = self.cdc.checkpoint.is_some() && self.cdc.start.is_some();
         for table in (0..self.totals.len() as u32).map(TableNo) {
             if has_log && self.tables.is_skipped(table) {
                 // The table no longer exists on the source.
@@ -113,7 +119,8 @@ impl Job {
         if self.phase() == Phase::Verifying
             && self.totals[table.0 as usize].verified
             && (self.plan.iter().any(has_generated)
-                || (self.spec.verifies_placement() && !self.unmoved.contains(&table)))
+                || (self.spec.verifies_placement()
+                    && !self.verification.unwritten.contains(&table)))
         {
             self.add_table_comparison(table);
         }
@@ -121,13 +128,14 @@ impl Job {
 
     /// Adds the tasks that compare a table with the source.
     pub(super) fn add_table_comparison(&mut self, table: TableNo) {
-        let (position, identity) = match self.followed.as_ref().zip(self.secured.as_ref()) {
+        let (position, identity) = match self.cdc.checkpoint.as_ref().zip(self.cdc.start.as_ref()) {
             Some((checkpoint, start)) => (checkpoint.position.clone(), start.identity.clone()),
             None => (Position::default(), String::new()),
         };
         let at = StartPosition { position, identity };
         let is_single_scan = self.table_horizons(table).is_some()
             && self
+                .monitoring
                 .throttled
                 .iter()
                 .all(|throttle| throttle.reasons.is_empty())
@@ -174,8 +182,8 @@ impl Job {
         let changed = |checkpoint: &Checkpoint| {
             checkpoint.touched.contains(&table) || checkpoint.altered.contains_key(&table)
         };
-        let changed = self.followed.as_ref().is_some_and(changed);
-        self.unmoved.contains(&table)
+        let changed = self.cdc.checkpoint.as_ref().is_some_and(changed);
+        self.verification.unwritten.contains(&table)
             && !changed
             && !self.plan.iter().any(|plan| plan.is_deferred(table))
             && !self.spec.has_rows()
@@ -186,15 +194,18 @@ impl Job {
     /// other changes are only reported.
     pub(crate) fn record_schema_check(&mut self, found: SchemaCheckResult) -> Result<(), Failure> {
         self.record_table_growth(&found.grown_tables);
-        self.unmoved = found.unmoved;
+        self.verification.unwritten = found.unmoved;
         self.record_row_counts(&found.row_counts);
         self.record_schema_changes(found.changed);
         let plan = self
             .plan
             .as_deref()
             .expect("the schema check follows planning");
-        let lost =
-            schema_drift_and_failures::changes_affecting_data(&self.changed, plan, &self.spec);
+        let lost = schema_drift_and_failures::changes_affecting_data(
+            &self.verification.schema_changes,
+            plan,
+            &self.spec,
+        );
         if lost.is_empty() || self.snapshot_has_planned_schema() {
             self.record_missing_keys(found.missing_keys)
         } else {
@@ -237,7 +248,7 @@ impl Job {
             .plan
             .iter()
             .flat_map(|plan| (0u32..).map(TableNo).zip(&plan.tables));
-        let with_notes = tables.filter(|(no, _)| self.noted.contains_key(no));
+        let with_notes = tables.filter(|(no, _)| self.notes.tables.contains_key(no));
         let with_notes: Vec<String> = with_notes
             .map(|(_, table)| table.source.full_name())
             .collect();
@@ -257,7 +268,7 @@ impl Job {
                 self.is_followed(),
             ));
         }
-        self.changed.extend(missing);
+        self.verification.schema_changes.extend(missing);
         Ok(())
     }
 
@@ -274,7 +285,7 @@ impl Job {
                     || !later.contains(&change.object)
             });
         }
-        self.changed = changed;
+        self.verification.schema_changes = changed;
     }
 
     /// Records a comparison. A differing row is an error unless it was written on the source after
@@ -285,7 +296,7 @@ impl Job {
         compared: CompareResult,
     ) -> Result<(), Failure> {
         if compared.counts.in_flight > 0 {
-            self.unconfirmed.insert(table);
+            self.verification.unconfirmed.insert(table);
         }
         let totals = &mut self.totals[table.0 as usize];
         totals.rows_compared += compared.at_source.rows;
@@ -297,7 +308,7 @@ impl Job {
             return Ok(());
         }
         if matches!(
-            self.source_proof,
+            self.copy.consistency,
             CopyConsistency::Snapshot | CopyConsistency::Waived
         ) && !self.is_followed()
         {

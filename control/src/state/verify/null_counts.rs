@@ -15,10 +15,13 @@ impl Job {
         let counts_source = matches!(kind.snapshot(), Some(SnapshotTask::Count { .. }))
             || (matches!(kind, TaskKind::Catalogue { .. }) && self.is_followed());
         if counts_source {
-            self.nulls.source.clone_from(&findings.source_nulls);
+            self.verification
+                .nulls
+                .source
+                .clone_from(&findings.source_nulls);
         }
         if let (TaskKind::Verify { table, .. }, Some(nulls)) = (kind, findings.target_nulls) {
-            *self.nulls.target.entry(*table).or_default() += nulls;
+            *self.verification.nulls.target.entry(*table).or_default() += nulls;
         }
     }
 
@@ -29,8 +32,14 @@ impl Job {
         let Some(plan) = self.plan.clone() else {
             return Ok(false);
         };
-        for (no, counted) in self.nulls.source.clone() {
-            let found = self.nulls.target.get(&no).copied().unwrap_or_default();
+        for (no, counted) in self.verification.nulls.source.clone() {
+            let found = self
+                .verification
+                .nulls
+                .target
+                .get(&no)
+                .copied()
+                .unwrap_or_default();
             if found == counted
                 || !self
                     .totals
@@ -41,8 +50,8 @@ impl Job {
             }
             if self.is_followed() {
                 if self.is_as_copied(no) {
-                    self.unmoved.remove(&no);
-                    self.early.forget_table(no);
+                    self.verification.unwritten.remove(&no);
+                    self.copy.early.forget_table(no);
                     self.add_table_comparison(no);
                 }
             } else if !(plan.table(no).has_filter()

@@ -12,19 +12,10 @@ use common::verify::{RangeResult, RepairResult, TableRange};
 const ALL_PERMILLE: u32 = 1_000;
 
 impl Job {
-    /// Returns whether the job never writes to the target.
-    pub(crate) fn only_reads(&self) -> bool {
-        match &self.spec.purpose {
-            JobPurpose::Migrate => false,
-            JobPurpose::Verify(_) | JobPurpose::Assess => true,
-            JobPurpose::Repair(options) => options.dry_run,
-        }
-    }
-
     /// Returns the numbers of the ranges to verify or repair. The selection is deterministic.
     pub fn ranges(&self) -> Vec<u32> {
         match &self.spec.purpose {
-            JobPurpose::Migrate => Vec::new(),
+            JobPurpose::Migrate | JobPurpose::Reload(_) | JobPurpose::Reverse(_) => Vec::new(),
             JobPurpose::Verify(_) | JobPurpose::Assess => {
                 let planned = self.units.index().layout.len() as u32;
                 [0..planned, planned..self.range_count()]
@@ -55,7 +46,7 @@ impl Job {
 
     /// Returns the table of a range, or `None` if a repair names a table that is not in the plan.
     pub(crate) fn table_of_range(&self, range: u32) -> Option<TableNo> {
-        let JobPurpose::Repair(options) = &self.spec.purpose else {
+        let Some(options) = self.spec.repair() else {
             return self
                 .units
                 .table_of(PartitionNo(range))
@@ -71,7 +62,7 @@ impl Job {
 
     /// Returns a range's table and key bounds, for reports and repair plans.
     pub fn range(&self, range: u32) -> Option<TableRange> {
-        if let JobPurpose::Repair(options) = &self.spec.purpose {
+        if let Some(options) = self.spec.repair() {
             return options.ranges.get(range as usize).cloned();
         }
         let spec = self.range_spec(range)?;
@@ -92,7 +83,7 @@ impl Job {
             return None;
         };
         let at_once = slots
-            .min(self.range_count() - self.comparison_splits.len() as u32)
+            .min(self.range_count() - self.verification.splits.len() as u32)
             .max(1);
         let rate = options.rows_per_second?;
         Some((rate / u64::from(at_once)).max(1))

@@ -50,7 +50,7 @@ impl State {
             );
             let replicates =
                 !is_over && job.is_followed() && job.spec.migrates_databases_of(repair);
-            if main.parent().is_some() || (!replicates && job.uid.0 != verified) {
+            if main.spec.has_parent() || (!replicates && job.uid.0 != verified) {
                 return None;
             }
             let mut owner = RepairOwner {
@@ -61,7 +61,7 @@ impl State {
                 is_streaming: job.phase() == Phase::Following
                     && job.intent == Intent::Run
                     && job.spec.follow == FollowMode::Live
-                    && !job.complete,
+                    && !job.cdc.is_completing,
                 writes_tables: false,
                 can_sync: false,
                 keyed_repairs: BTreeSet::new(),

@@ -14,7 +14,7 @@ impl Job {
         for (table, rows) in row_counts {
             let totals = self.totals.get(table.0 as usize);
             if totals.is_none_or(|totals| totals.digest.rows != *rows) {
-                self.unmoved.remove(table);
+                self.verification.unwritten.remove(table);
             }
         }
     }
@@ -58,7 +58,7 @@ impl Job {
             spec: None,
         };
         in_parts
-            .chain(self.comparison_splits.values().map(|(table, _)| *table))
+            .chain(self.verification.splits.values().map(|(table, _)| *table))
             .filter(|table| self.is_followed() || self.shares_table(*table))
             .collect::<BTreeSet<_>>()
             .into_iter()

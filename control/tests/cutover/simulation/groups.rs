@@ -353,9 +353,9 @@ fn reload_new_table(world: &mut CutoverWorld, stream: JobId) {
     });
     let lease = task_lease(world, stream).expect("a CDC task");
     let job = world.model.state.job(stream).expect("a job");
-    let mut checkpoint = job.followed.clone().unwrap_or_default();
-    if job.followed.is_none() {
-        checkpoint.position = job.secured.clone().expect("a start position").position;
+    let mut checkpoint = job.cdc.checkpoint.clone().unwrap_or_default();
+    if job.cdc.checkpoint.is_none() {
+        checkpoint.position = job.cdc.start.clone().expect("a start position").position;
     }
     checkpoint.apart.newcomers.insert("newer".to_owned());
     let result = TaskResult::Followed(Box::new(checkpoint));
@@ -419,6 +419,7 @@ fn all_members_look_for_a_table_that_one_has_noticed() {
             .state
             .job(id)
             .expect("a job")
+            .cdc
             .reloads
             .failed
             .is_empty()

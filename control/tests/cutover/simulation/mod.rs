@@ -177,7 +177,7 @@ impl CutoverWorld {
             .state
             .job(id)
             .expect("the job of a running task exists");
-        let feeds = job.spec.reverse.as_ref().map(|reverse| reverse.feeds);
+        let feeds = job.spec.reverse().map(|reverse| reverse.feeds);
         let target = feeds.unwrap_or(Side::Target);
         (target.other(), target)
     }
@@ -356,12 +356,7 @@ impl CutoverWorld {
                 .state
                 .job(lease.job)
                 .filter(|job| job.group().is_some());
-            let member = job.map_or(JOB, |job| {
-                job.spec
-                    .reverse
-                    .as_ref()
-                    .map_or(lease.job, |reverse| reverse.of)
-            });
+            let member = job.map_or(JOB, |job| job.spec.reversed_job().unwrap_or(lease.job));
             let Some(outcome) =
                 self.on_member(member, |member| member.step_task(lease, &kind, stale))
             else {

@@ -34,7 +34,7 @@ pub fn check_final(world: &Simulation) -> Option<String> {
     if job.phase() != Phase::Completed || !job.is_followed() {
         return None;
     }
-    let (Some(start), Some(followed)) = (&job.secured, &job.followed) else {
+    let (Some(start), Some(followed)) = (&job.cdc.start, &job.cdc.checkpoint) else {
         return Some("changes_once: Completed without a position".to_owned());
     };
     let expected = start.position.order.1 + 1..=followed.position.order.1;

@@ -14,7 +14,12 @@ pub fn check(world: &Simulation) -> Vec<String> {
     let Some(job) = job.filter(|_| world.log.has_incidents) else {
         return Vec::new();
     };
-    let Some(server) = job.secured.as_ref().map(|start| server_of(&start.identity)) else {
+    let Some(server) = job
+        .cdc
+        .start
+        .as_ref()
+        .map(|start| server_of(&start.identity))
+    else {
         return Vec::new();
     };
     let (servers, rows) = (&world.log.servers, &world.target.rows);
@@ -22,14 +27,15 @@ pub fn check(world: &Simulation) -> Vec<String> {
     let lost = rows
         .values()
         .find(|txn| servers.transaction(server, txn.0) != **txn);
-    if let Some((position, writer)) = lost.filter(|_| !job.is_resyncing()) {
+    if let Some((position, writer)) = lost.filter(|_| !job.syncs.is_running()) {
         broken.push(format!(
             "no_lost_commit: the target has transaction {position} of server {writer}, but the job \
              follows server {server}, which lacks it"
         ));
     }
     if let Some(followed) = job
-        .followed
+        .cdc
+        .checkpoint
         .as_ref()
         .filter(|_| job.phase() == Phase::Completed)
     {

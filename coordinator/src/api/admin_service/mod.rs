@@ -459,7 +459,7 @@ impl AdminService {
                 return Some(json_reply(&retired.spec.redacted()));
             }
             let job = state.job(member.or_else(|| find_job_id(state, &request.job))?)?;
-            let comparison = job.plan.iter().filter(|_| !job.spec.purpose.is_migration());
+            let comparison = job.plan.iter().filter(|_| !job.spec.moves_rows());
             let shared = comparison.flat_map(|plan| &plan.strategy.shared_tables);
             Some(json_reply(&status::SpecStatus {
                 spec: job.spec.inherited().redacted(),

@@ -13,10 +13,10 @@ pub(crate) fn is_required<'a>(
     mut tables: impl Iterator<Item = &'a TableSchema>,
     may_miss_cascades: bool,
 ) -> bool {
-    spec.purpose.is_migration()
+    spec.moves_rows()
         && spec.may_defer_tables()
-        && (spec.reload.is_none() || spec.shares_tables())
-        && spec.reverse.is_none()
+        && (!spec.is_reload() || spec.shares_tables())
+        && !spec.is_reverse()
         && !spec.target.is_archive()
         && (may_miss_cascades || tables.any(|table| source.dialect().log_gap(table).is_some()))
 }

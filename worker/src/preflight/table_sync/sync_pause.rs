@@ -18,9 +18,7 @@ const LARGE_TABLE_BYTES: u64 = 1 << 30;
 pub(crate) fn applies(spec: &JobSpec, table: &TableSchema) -> bool {
     table.bytes_estimate > LARGE_TABLE_BYTES
         && spec.follow == FollowMode::Live
-        && spec.purpose.is_migration()
-        && spec.reload.is_none()
-        && spec.reverse.is_none()
+        && spec.is_users_copy()
 }
 
 pub(crate) fn check(spec: &JobSpec, planned: &PlannedCatalog<'_>) -> Option<Check> {

@@ -41,7 +41,7 @@ pub(crate) async fn run(ctx: &TaskContext) -> Result<TaskResult> {
             .await
             .map(|start| TaskResult::secured(start, None));
     }
-    let continuing_job = match (&ctx.job.spec.reload, &ctx.job.spec.chain) {
+    let continuing_job = match (ctx.job.spec.reload(), &ctx.job.spec.chain) {
         (Some(reload), _) => Some(&reload.uid),
         (None, Some(BackupChainRole::CopiesFor(keeper))) => Some(keeper),
         _ => None,
@@ -73,7 +73,7 @@ pub(crate) async fn run(ctx: &TaskContext) -> Result<TaskResult> {
         .timed(WaitOn::Source, Box::pin(inspecting))
         .await?;
     if let Some(first) = outdated.first()
-        && ctx.job.spec.reload.is_some()
+        && ctx.job.spec.is_reload()
     {
         let name = ctx.plan()?.table(*first).source.full_name();
         let what = format!("table {name} was altered after its reload was planned");
@@ -157,7 +157,7 @@ async fn explain_setup_error(ctx: &TaskContext, source: &dyn Connector, error: E
         return error;
     };
     let what = format!("{missing} was dropped or renamed after the job was planned");
-    if spec.reload.is_some() {
+    if spec.is_reload() {
         return Error::permanent(Code::SchemaDrift, what);
     }
     let mut error = Error::permanent(Code::SourceChanged, what);
@@ -173,7 +173,7 @@ async fn find_outdated_tables(
     ctx: &TaskContext,
     source: &dyn Connector,
 ) -> Result<BTreeSet<TableNo>> {
-    if ctx.job.spec.reverse.is_some() {
+    if ctx.job.spec.is_reverse() {
         return Ok(BTreeSet::new());
     }
     outdated_among(ctx, source.source_tables(&ctx.job.spec).await?)

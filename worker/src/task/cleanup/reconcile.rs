@@ -19,7 +19,7 @@ pub(crate) async fn run(ctx: &TaskContext) -> Result<TaskResult> {
         }
     }
     if spec.follow == FollowMode::Live
-        && spec.reverse.is_none()
+        && !spec.is_reverse()
         && !spec.source.is_archive()
         && !spec.target.is_archive()
     {

@@ -59,7 +59,7 @@ async fn resolve(ctx: &TaskContext, work: ResolveRequest) -> Result<TaskResult> 
     let (drop_bookkeeping, completes) = (work.drop_bookkeeping, work.completes);
     let units = work.units.clone();
     let target = ctx.target()?;
-    let reload = ctx.job.spec.reload.as_ref();
+    let reload = ctx.job.spec.reload();
     let reload = reload.filter(|_| drop_bookkeeping);
     let altered = Box::pin(plan_with_keys_to_validate(ctx, &work)).await?;
     if reload.is_some() || altered.is_some() {
@@ -136,9 +136,9 @@ async fn plan_with_keys_to_validate(
 ) -> Result<Option<Arc<Plan>>> {
     let spec = &ctx.job.spec;
     let is_due = work.drop_bookkeeping
-        && (work.completes || spec.reverse.is_some())
+        && (work.completes || spec.is_reverse())
         && (spec.follow == FollowMode::Live || spec.adopt)
-        && spec.reload.is_none()
+        && !spec.is_reload()
         && !spec.target.is_archive()
         && ctx
             .plan()

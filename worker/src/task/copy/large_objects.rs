@@ -147,7 +147,7 @@ fn may_overwrite(spec: &JobSpec) -> bool {
 /// Returns whether the job replicates to a side whose other tables, and so its large objects, may
 /// still be in use.
 fn shares_inactive_side(spec: &JobSpec) -> bool {
-    spec.reverse.is_some()
+    spec.is_reverse()
         && (!spec.include.is_empty() || !spec.exclude.is_empty() || spec.has_filters())
 }
 
@@ -231,10 +231,10 @@ impl LargeObjectSync<'_> {
             let mut omitted = Inventory::default();
             omitted.extend([unreadable_item()]);
             // A failback must not lose them unnoticed either.
-            let spec = JobSpec {
-                reverse: None,
-                ..self.ctx.job.spec.clone()
-            };
+            let mut spec = self.ctx.job.spec.clone();
+            if spec.is_reverse() {
+                spec.purpose = JobPurpose::Migrate;
+            }
             omitted.require_acceptance(&spec).map_err(Error::refused)?;
         }
         self.pace(started, (0, 0)).await;
@@ -353,7 +353,7 @@ impl LargeObjectSync<'_> {
             owner: Some(job),
             feeds,
             ..
-        }) = &self.ctx.job.spec.reverse
+        }) = self.ctx.job.spec.reverse()
         else {
             return Ok(BTreeMap::new());
         };
@@ -494,7 +494,7 @@ pub(crate) fn check_cdc(spec: &JobSpec, catalog: &Catalog) -> Option<Check> {
         }
         _ => return None,
     };
-    let copies = spec.purpose.is_migration()
+    let copies = spec.moves_rows()
         && spec.selects_large_objects()
         && catalog.source.engine == catalog.target.engine
         && has_large_objects(&catalog.objects);
@@ -518,9 +518,8 @@ pub(crate) async fn check(
     spec: &JobSpec,
     objects: &[SchemaObject],
 ) -> Option<Check> {
-    let copies =
-        spec.purpose.is_migration() && spec.selects_large_objects() && has_large_objects(objects);
-    if !copies || spec.target.is_archive() || spec.reverse.is_some() || may_overwrite(spec) {
+    let copies = spec.moves_rows() && spec.selects_large_objects() && has_large_objects(objects);
+    if !copies || spec.target.is_archive() || spec.is_reverse() || may_overwrite(spec) {
         return None;
     }
     let (name, scope) = ("large-objects", CheckScope::Target);

@@ -25,9 +25,7 @@ pub(crate) fn compile_transform(ctx: &TaskContext, table: &TablePlan) -> Result<
         None => BTreeMap::new(),
     };
     let freed = match ctx.plan()?.follow {
-        _ if !(ctx.job.spec.makes_tables() && ctx.job.spec.purpose.is_migration()) => {
-            NotNullRemedy::Never
-        }
+        _ if !(ctx.job.spec.makes_tables() && ctx.job.spec.moves_rows()) => NotNullRemedy::Never,
         FollowMode::Off => NotNullRemedy::Anew,
         _ => NotNullRemedy::Alone,
     };

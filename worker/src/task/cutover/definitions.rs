@@ -34,7 +34,7 @@ pub(super) async fn check(ctx: &TaskContext, step: &CutoverTask) -> Result<TaskR
     checks.extend(Box::pin(check_notations(ctx, step)).await?);
     checks.extend(Box::pin(new_databases::check_objects(ctx)).await);
     let mut omitted = Vec::new();
-    let listed = if ctx.job.spec.reverse.is_some() {
+    let listed = if ctx.job.spec.is_reverse() {
         Box::pin(inventory::check_active_side(ctx))
             .await
             .map(|check| checks.extend(check))
@@ -163,7 +163,7 @@ async fn check_new_side(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Che
     }
     if plan.surveyed && target.writable()?.enforces_access_limits() {
         // The `definitions` check reports an unreadable catalog.
-        let check = if spec.reverse.is_some() && !spec.mirrors_schema() {
+        let check = if spec.is_reverse() && !spec.mirrors_schema() {
             Box::pin(compare_row_security(ctx, step)).await
         } else {
             Box::pin(check_row_security(ctx)).await

@@ -328,10 +328,7 @@ pub(crate) async fn block_reloaded_tables(
     tables: Vec<TableSchema>,
 ) -> Result<()> {
     let spec = &ctx.job.spec;
-    let reverse = spec
-        .reverse
-        .as_ref()
-        .filter(|_| spec.cutover.stop.is_triggers());
+    let reverse = spec.reverse().filter(|_| spec.cutover.stop.is_triggers());
     let Some((job, side)) =
         reverse.and_then(|reverse| Some((reverse.owner.clone()?, reverse.feeds)))
     else {

@@ -20,7 +20,7 @@ use crate::runtime::work_unit_context::TaskContext;
 /// Names the objects that only the old side has, if reverse replication does not mirror them.
 pub(super) async fn check_objects(ctx: &TaskContext) -> Option<Check> {
     let spec = &ctx.job.spec;
-    if spec.source.databases().is_none() || spec.reverse.is_none() || spec.mirrors_schema() {
+    if spec.source.databases().is_none() || !spec.is_reverse() || spec.mirrors_schema() {
         return None;
     }
     let (code, found) = match find_missing_objects(ctx).await {

@@ -90,7 +90,7 @@ pub(crate) async fn interleave_at_completion(
 /// In the reverse replication of a shard, keeps reporting unplanned tables, and sequences that are not
 /// interleaved. Sterna does not alter those, because the application may be using them.
 pub(crate) async fn watch(ctx: &TaskContext, task: Option<&TaskKind>) -> Infallible {
-    let is_cdc = matches!(task, Some(TaskKind::Follow { .. })) && ctx.job.spec.reverse.is_some();
+    let is_cdc = matches!(task, Some(TaskKind::Follow { .. })) && ctx.job.spec.is_reverse();
     let Some(group) = group_of(ctx).filter(|group| is_cdc && group.has_shards()) else {
         return std::future::pending().await;
     };

@@ -100,7 +100,7 @@ async fn list(
 /// Returns the warning of a shard's reverse replication about unplanned tables. It uses the member's
 /// job, because reverse replication lacks the patterns and may omit tables.
 pub(super) async fn describe(ctx: &TaskContext) -> Result<Option<String>> {
-    let reverse = ctx.job.spec.reverse.as_ref();
+    let reverse = ctx.job.spec.reverse();
     let Some((reverse, uid)) = reverse.and_then(|reverse| Some((reverse, reverse.owner.as_ref()?)))
     else {
         return Ok(None);

@@ -30,7 +30,7 @@ pub(crate) async fn ensure_absent_from_target(
     inherited: &[InheritedRule],
 ) -> Result<()> {
     let spec = &ctx.job.spec;
-    let Some(reload) = &spec.reload else {
+    let Some(reload) = spec.reload() else {
         return Ok(());
     };
     let (parent_ctx, suspended) = Box::pin(parent_context(ctx, target, reload)).await?;
@@ -100,7 +100,7 @@ async fn ensure_rules_apply(
     tables: &[TableSchema],
 ) -> Result<()> {
     let plans = &parent.plan()?.tables;
-    if parent.job.spec.reverse.is_some() || !plans.iter().any(TablePlan::hides_data) {
+    if parent.job.spec.is_reverse() || !plans.iter().any(TablePlan::hides_data) {
         return Ok(());
     }
     let (source, mut selection) = (parent.source()?, spec.clone());
@@ -200,7 +200,7 @@ async fn ensure_definitions_survive(
         "a reload would replace the original definition of {}",
         format_name_list(&names)
     );
-    if spec.reverse.is_some() {
+    if spec.is_reverse() {
         let fix = "drop the table on the inactive side, and then reload it";
         return Err(Error::refused(
             Failure::new(Code::UnsupportedTable, what).fix(fix),

@@ -93,7 +93,7 @@ pub(crate) async fn resolve_keys(
             .iter()
             .any(|table| !table.foreign_keys.is_empty());
     let may_postpone = creates_keys(spec)
-        && spec.reload.is_none()
+        && !spec.is_reload()
         && spec.follow != FollowMode::Off
         && source.archive.is_none()
         && !at_target.facts.engine.facts().keys.in_definition
@@ -120,7 +120,7 @@ pub(crate) fn check_outside_parents(spec: &JobSpec, catalog: &Catalog) -> Option
     let names = Vec::from_iter(BTreeSet::from_iter(
         keys.map(|key| key.parent().to_string()),
     ));
-    let applies = creates_keys(spec) && spec.makes_tables() && spec.reload.is_none();
+    let applies = creates_keys(spec) && spec.makes_tables() && !spec.is_reload();
     (applies && !names.is_empty()).then(|| {
         let found = format!("the new tables will reference {}", format_name_list(&names));
         Check::warning(
@@ -166,7 +166,7 @@ fn check_chain(spec: &JobSpec, catalog: &Catalog) -> Option<Check> {
 }
 
 fn creates_keys(spec: &JobSpec) -> bool {
-    spec.purpose.is_migration() && (spec.adopt || !spec.has_rows())
+    spec.moves_rows() && (spec.adopt || !spec.has_rows())
 }
 
 fn has_cascades(tables: &[TableSchema]) -> bool {
@@ -265,7 +265,7 @@ async fn find_obstacles(
     if external.is_empty()
         || engine != at_target.facts.engine
         || mapping::flavors_differ(source, &at_target.facts)
-        || spec.reverse.is_some()
+        || spec.is_reverse()
     {
         return Ok(external
             .iter()
@@ -289,14 +289,14 @@ async fn find_obstacles(
         parents.extend(names.into_iter().zip(found));
     }
     let existing = match spec.purpose {
-        JobPurpose::Migrate
-            if spec.makes_tables() || spec.staging().is_some() || at_target.tables.is_empty() =>
+        JobPurpose::Verify(_) | JobPurpose::Assess => at_target.tables.clone(),
+        _ if spec.moves_rows()
+            && (spec.makes_tables() || spec.staging().is_some() || at_target.tables.is_empty()) =>
         {
             Vec::new()
         }
         // The inspection of a writable target may list only names.
-        JobPurpose::Migrate | JobPurpose::Repair(_) => target.source_tables(spec).await?,
-        _ => at_target.tables.clone(),
+        _ => target.source_tables(spec).await?,
     };
     let is_beside_source = Box::pin(is_copy_beside_source(connector, target, spec)).await?;
     let (existing, mut obstacles) = (TableIndex::new(&existing), BTreeMap::new());

@@ -36,7 +36,7 @@ pub(crate) async fn take(
     seen: &Inspection,
     left_out: Vec<Item>,
 ) -> Result<Inventory> {
-    if has_parent_job(spec) {
+    if spec.has_parent() {
         let mut inventory = Inventory::default();
         inventory.extend(left_out);
         return Ok(inventory);
@@ -134,11 +134,6 @@ async fn enumerate(
     Ok(reconcile(entries, inspected, spec, seen.facts.engine))
 }
 
-/// Returns whether another job accounts for the source.
-fn has_parent_job(spec: &JobSpec) -> bool {
-    spec.reload.is_some() || spec.reverse.is_some()
-}
-
 /// Asks of the source's current definitions what planning has asked of the original ones, since CDC
 /// translates new and altered tables too.
 async fn review_definitions(ctx: &TaskContext, seen: &Inspection) -> Result<Vec<Item>> {
@@ -175,7 +170,7 @@ pub(crate) async fn inspect_again(ctx: &TaskContext) -> Result<(Inspection, Vec<
     let (plan, spec, source) = (ctx.plan()?, &ctx.job.spec, ctx.source()?);
     let (mut seen, left_out) = source.inspect_source(spec).await?;
     let mut omitted = Vec::new();
-    if plan.follow == FollowMode::Off || has_parent_job(spec) {
+    if plan.follow == FollowMode::Off || spec.has_parent() {
         return Ok((seen, omitted));
     }
     let planned = BTreeSet::from_iter(plan.tables.iter().map(|table| table.source.full_name()));

@@ -28,7 +28,7 @@ pub(crate) async fn try_join_prioritized<A, B>(
 /// Returns whether the job needs no key samples, because it copies nothing or is a repair with
 /// given ranges.
 fn skips_sampling(spec: &JobSpec) -> bool {
-    !spec.copies() || matches!(spec.purpose, JobPurpose::Repair(_))
+    !spec.copies() || spec.repair().is_some()
 }
 
 /// Adds the heap layout of a large table that the job copies, from which the planner may choose page
@@ -38,7 +38,7 @@ async fn with_heap_layout(
     mut table: InspectedTable,
     spec: &JobSpec,
 ) -> Result<InspectedTable> {
-    if spec.purpose.is_migration()
+    if spec.moves_rows()
         && spec.copies()
         && table.schema.bytes_estimate >= spec.split_bytes_min
         && let Some(heap) = source.queries().heap_layout(&table).await?

@@ -5,7 +5,7 @@ use common::base::error_code::{Code, Failure};
 use common::cdc::lineage::SourceOrigin;
 use common::plan::naming;
 use common::schema::TableSchema;
-use common::spec::job::{JobPurpose, RewritePreview};
+use common::verify::RewritePreview;
 use connector_base::{Error, Result};
 
 use crate::preflight::{self, direction, overwrite_after_cutover};
@@ -29,16 +29,16 @@ pub(crate) async fn check_source(ctx: &TaskContext, origin: &SourceOrigin) -> Re
 
 /// Checks a new job that would discard rows of the target, or that is the dry run of such a job.
 pub(crate) async fn check_new_job(ctx: &TaskContext, tables: &[TableSchema]) -> Result<()> {
-    let (spec, preview) = (&ctx.job.spec, &ctx.job.spec.preview);
+    let (spec, preview) = (&ctx.job.spec, ctx.job.spec.preview());
     if let Some(RewritePreview::Resync(origin)) = preview {
         if ctx.job.spec.overrides.trust_source {
             return Ok(());
         }
         return check_source(ctx, origin).await;
     }
-    let rewrites = spec.adopt || preview.is_some() || matches!(spec.purpose, JobPurpose::Repair(_));
+    let rewrites = spec.adopt || preview.is_some() || spec.repair().is_some();
     // The job that replicates between the databases has established the direction.
-    if !direction::applies(spec, rewrites) || ctx.job.spec.streaming_job.is_some() {
+    if !direction::applies(spec, rewrites) || spec.streaming_job().is_some() {
         return Ok(());
     }
     let (source, target) = (ctx.source()?, ctx.target()?);
@@ -46,7 +46,7 @@ pub(crate) async fn check_new_job(ctx: &TaskContext, tables: &[TableSchema]) -> 
     direction::ensure_not_swapped(&*source, &*target, spec, tables, opposite_jobs).await?;
     // The preflight checks of a migration look for a cutover themselves.
     let engines = spec.source.engine().zip(spec.target.engine());
-    let Some((from, to)) = engines.filter(|_| !spec.purpose.is_migration()) else {
+    let Some((from, to)) = engines.filter(|_| !spec.moves_rows()) else {
         return Ok(());
     };
     let names = |table: &TableSchema| {

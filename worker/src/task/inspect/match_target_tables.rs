@@ -22,7 +22,7 @@ pub(crate) fn map_to_existing_names(
 ) -> JobSpec {
     let tables: Vec<&TableSchema> = tables.iter().collect();
     let spec = naming::add_case_renames(spec, &tables, existing, (from, to));
-    if from != to && spec.target_mode == TargetMode::RequireEmpty && spec.purpose.is_migration() {
+    if from != to && spec.target_mode == TargetMode::RequireEmpty && spec.moves_rows() {
         let names: Vec<TableRef> = { tables.iter() }
             .map(|table| naming::target_table_ref(&spec, table, from, to))
             .collect();

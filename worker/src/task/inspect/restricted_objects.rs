@@ -24,7 +24,7 @@ pub(super) async fn review(
     (tables, objects): (&[TableSchema], &mut Vec<SchemaObject>),
     existing: Option<&ExistingObjects>,
 ) -> Result<Vec<Item>> {
-    if spec.reload.is_some() || spec.reverse.is_some() {
+    if spec.has_parent() {
         return Ok(Vec::new());
     }
     let existing = existing.map_or(&[][..], |existing| &existing.objects);
@@ -41,7 +41,7 @@ pub(super) async fn review(
     {
         return Ok(items);
     }
-    if !spec.purpose.is_migration() {
+    if !spec.moves_rows() {
         items.extend(exempt_from_comparison(spec, objects, existing));
         return Ok(items);
     }

@@ -130,7 +130,7 @@ fn other_altered_tables(
     tables: &[TableSchema],
 ) -> Vec<String> {
     let spec = &ctx.job.spec;
-    let stops = spec.drift == DriftMode::Stop && spec.reload.is_none();
+    let stops = spec.drift == DriftMode::Stop && !spec.is_reload();
     let present = by_name(tables);
     let changed = plan.tables.iter().filter(|table| {
         let now = present.get(&table.source.full_name());

@@ -37,7 +37,7 @@ pub(crate) async fn check(
     spec: &JobSpec,
     planned: &PlannedCatalog<'_>,
 ) -> Vec<Check> {
-    if !spec.is_sharded() || !spec.purpose.is_migration() || spec.reverse.is_some() {
+    if !spec.is_sharded() || !spec.moves_rows() || spec.is_reverse() {
         return Vec::new();
     }
     let Some(plan) = planned.plan() else {
@@ -55,7 +55,7 @@ pub(crate) async fn check(
             }),
         );
     }
-    if member.is_primary() && spec.reload.is_none() {
+    if member.is_primary() && !spec.is_reload() {
         let found = format!(
             "every key value belongs to exactly one of {} shards, and NULL to {}; {}, {}",
             map.shards.len(),
@@ -81,7 +81,7 @@ fn check_refusal(spec: &JobSpec, planned: &PlannedCatalog<'_>) -> Option<Check> 
     // A reload's table partitions can be planned only together with the job's other tables.
     let failure = build_plan(planned.catalog().clone(), spec, 0, 1).err();
     let failure =
-        failure.filter(|failure| failure.code == Code::RuleInvalid && spec.reload.is_none())?;
+        failure.filter(|failure| failure.code == Code::RuleInvalid && !spec.is_reload())?;
     let check = Check::failed("shard-map", CheckScope::Source, failure.code, failure.what);
     let check = check.means("the job cannot assign every row to a shard");
     Some(

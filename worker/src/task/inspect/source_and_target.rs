@@ -129,7 +129,7 @@ async fn inspect_and_check(
         ctx, &*target, tables, inherited,
     ))
     .await?;
-    if spec.reverse.is_some() {
+    if spec.is_reverse() {
         source
             .change_log()?
             .publications()
@@ -257,7 +257,7 @@ pub(crate) async fn pair_inspections(
     inventory.withdraw(keys.omitted.clone());
     let spec = &map_to_existing_names(spec, &tables, &at_target.tables, from, to, &mut notes);
     let target_tables = at_target.tables.iter().map(TableSchema::place).collect();
-    let existing = match (spec.purpose.is_migration(), is_read_only(spec)) {
+    let existing = match (spec.moves_rows(), spec.only_reads()) {
         (true, _) if from == to && !other_flavour && !is_reverse_with_rules(spec) => {
             newly_partitioned_tables(spec, &tables, at_target.tables, to)
                 .map(|tables| (tables, Vec::new()))
@@ -275,7 +275,7 @@ pub(crate) async fn pair_inspections(
     let (ends, objects) = ((source, target), (&tables[..], &mut at_source.objects));
     let reviewing = restricted_objects::review(ends, spec, objects, existing.as_deref());
     inventory.withdraw(Box::pin(reviewing).await?);
-    at_target.notes.retain(|_| spec.purpose.is_migration());
+    at_target.notes.retain(|_| spec.moves_rows());
     let idle = Box::pin(named_sequences::idle_notes(ends, spec)).await?;
     at_target.notes.extend(idle);
     let target_conflict = find_target_conflict(target, spec, &tables, from, to).await?;
@@ -306,7 +306,7 @@ async fn read_catalogs(
         Ok(inspection)
     };
     // A job that only compares needs no write access to the target. A repair does.
-    let role = if is_read_only(spec) {
+    let role = if spec.only_reads() {
         Role::Source
     } else {
         Role::Target
@@ -334,8 +334,10 @@ async fn find_target_conflict(
     to: Engine,
 ) -> Result<Option<Failure>> {
     // Verify and repair jobs use existing tables, and reloads use staging tables.
-    let is_initial_copy = spec.purpose.is_migration() && spec.reload.is_none();
-    if !is_initial_copy || (spec.target_mode != TargetMode::RequireEmpty && !spec.has_rows()) {
+    if !spec.moves_rows()
+        || spec.is_reload()
+        || (spec.target_mode != TargetMode::RequireEmpty && !spec.has_rows())
+    {
         return Ok(None);
     }
     let names: Vec<TableRef> = tables
@@ -366,7 +368,7 @@ async fn find_target_conflict(
 
 /// Returns whether the job is the reverse replication of a job with transformation rules.
 fn is_reverse_with_rules(spec: &JobSpec) -> bool {
-    spec.reverse.is_some() && !spec.rules.is_empty()
+    spec.is_reverse() && !spec.rules.is_empty()
 }
 
 /// Returns the existing target tables into which the job loads differently defined source tables.
@@ -404,14 +406,6 @@ async fn existing_target_tables(
     Ok(Some((own, Vec::new())))
 }
 
-fn is_read_only(spec: &JobSpec) -> bool {
-    match &spec.purpose {
-        JobPurpose::Migrate => false,
-        JobPurpose::Verify(_) | JobPurpose::Assess => true,
-        JobPurpose::Repair(options) => options.dry_run,
-    }
-}
-
 /// Combines a source error and a target error into one. The first determines the error class and
 /// code.
 fn combine_errors(mut first: Error, second: Error) -> Error {
@@ -435,7 +429,7 @@ impl InspectedPair {
         target: &dyn Connector,
         spec: &JobSpec,
     ) -> Vec<Check> {
-        if is_read_only(spec) {
+        if spec.only_reads() {
             return preflight::before_comparison(source, target, spec, &self.tables).await;
         }
         let (from, to) = (&self.at_source.facts, &self.target);
@@ -463,7 +457,7 @@ impl InspectedPair {
         let mut checks = Box::pin(self.run_checks(source, target, spec)).await;
         preflight::blocking_error(&checks).map_or(Ok(()), Err)?;
         // Only an append expects an application to use the target tables meanwhile.
-        if spec.purpose.is_migration() && spec.shares_tables() {
+        if spec.moves_rows() && spec.shares_tables() {
             let engine = self.target.engine;
             checks.extend(preflight::lock_waits::check_existing_tables(target, engine, spec).await);
         }
@@ -504,7 +498,7 @@ impl InspectedPair {
                 && !spec.allow_changing_source
                 && !spec.has_rows());
         let mut log = match spec.follow {
-            _ if !spec.purpose.is_migration() => None,
+            _ if !spec.moves_rows() => None,
             // An archive does not change.
             _ if self.at_source.facts.archive.is_some() => None,
             FollowMode::Off => None,

@@ -10,6 +10,7 @@ use common::schema::inventory::reconcile::names_item;
 use common::schema::inventory::{Inventory, Item};
 use common::schema::table_hierarchy::TableHierarchy;
 use common::schema::{Engine, SchemaObject, TableRef, TableSchema};
+use common::spec::job::JobPurpose;
 use common::spec::job::{JobSpec, exact_pattern};
 use connector_base::shared::preflight::check_result_builders::format_name_list;
 use connector_base::{Error, Inspection, Result};
@@ -20,10 +21,7 @@ pub(crate) const IDLE_EXCLUSION_FIX: &str = "correct the name, and give each tab
 /// Returns whether the user has just chosen the job's tables, and it has not inherited them from
 /// another job, whose excluded tables may since have been dropped.
 pub(crate) fn is_new_migration(spec: &JobSpec) -> bool {
-    spec.purpose.is_migration()
-        && !spec.continues_tables()
-        && spec.since().is_none()
-        && spec.reverse.is_none()
+    spec.is_users_copy() && !spec.continues_tables() && spec.since().is_none()
 }
 
 /// Fails with all exclusions that would not have their effect. Adds notes about those that may have none.
@@ -35,7 +33,7 @@ pub(crate) fn check_exclusions(
 ) -> Result<()> {
     let idle = idle_exclusions(spec, &source.tables, (&source.objects, &inventory.items));
     let mut failures = judge_idle_exclusions(spec, idle, [&source.tables, &target.tables], notes);
-    if is_new_migration(spec) || spec.reload.is_some() {
+    if is_new_migration(spec) || spec.is_reload() {
         let engines = (source.facts.engine, target.facts.engine);
         failures.extend(excluded_partitions(spec, engines, &source.tables));
         failures.extend(revealing_tables(spec, source.facts.engine, &source.tables));
@@ -92,10 +90,7 @@ fn revealing_tables(spec: &JobSpec, engine: Engine, all: &[TableSchema]) -> Vec<
     }
     let (chosen, hierarchy) = (spec.choose(engine, all), TableHierarchy::new(engine, all));
     let names = Vec::from_iter(all.iter().map(TableSchema::full_name));
-    let named = spec
-        .reload
-        .as_ref()
-        .map_or(&spec.include, |reload| &reload.within);
+    let named = spec.reload().map_or(&spec.include, |reload| &reload.within);
     let mut refuse = |what: String, fix: &str| {
         failures.push(Failure::new(Code::UnsupportedTable, what).fix(fix));
     };
@@ -194,7 +189,7 @@ pub(crate) fn select_tables(
         // The changes up to the removal of the last table must still be backed up.
         return Ok(filter_selected(spec, engine, tables));
     }
-    if spec.moves_database_of_server() && spec.reload.is_none() {
+    if spec.moves_database_of_server() && !spec.is_reload() {
         // An empty database moves too, and a pattern may be meant for another database.
         return Ok(filter_selected(spec, engine, tables));
     }
@@ -246,7 +241,7 @@ pub(crate) fn ensure_parents_exist(
     all: &[TableSchema],
     existing: &[TableSchema],
 ) -> Result<()> {
-    let is_first = spec.purpose.is_migration() && spec.reload.is_none() && !spec.has_rows();
+    let is_first = spec.is_initial_copy();
     if !is_first || spec.target.is_archive() {
         return Ok(());
     }
@@ -296,12 +291,12 @@ pub(crate) fn parent_job_tables(
     engine: Engine,
     tables: &[TableSchema],
 ) -> Vec<TableRef> {
-    let Some(reload) = &spec.reload else {
+    let Some(reload) = spec.reload() else {
         return Vec::new();
     };
     let parent_spec = JobSpec {
         include: reload.within.clone(),
-        reload: None,
+        purpose: JobPurpose::Migrate,
         ..spec.clone()
     };
     let chosen = parent_spec.choose(engine, tables);

@@ -131,7 +131,7 @@ pub(crate) async fn restore_previous(ctx: &TaskContext) -> Result<()> {
 
 /// Returns whether the job's tables share their key space with other tenants or shards.
 fn has_own_series(spec: &JobSpec) -> bool {
-    let stays_in_use = !spec.purpose.is_migration() || spec.follow == FollowMode::Live;
+    let stays_in_use = !spec.moves_rows() || spec.follow == FollowMode::Live;
     spec.is_sharded() || spec.is_merged() || (spec.has_filters() && stays_in_use)
 }
 
@@ -272,7 +272,7 @@ async fn advance(
 async fn compares_counters(target: &dyn Connector, spec: &JobSpec) -> Result<bool> {
     let is_full = matches!(&spec.purpose, JobPurpose::Verify(options)
         if options.following.is_none() && !options.rows_only && !options.ignores_schema);
-    if !is_full || spec.preview.is_some() || spec.has_filters() {
+    if !is_full || spec.preview().is_some() || spec.has_filters() {
         return Ok(false);
     }
     // An account that only verifies may be unable to read Sterna's metadata.

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use common::base::error_code::ErrorClass;
 use common::base::id::TableNo;
-use common::cutover::Side;
 use common::engine::mapping::indexes_and_keys;
 use common::plan::{Plan, TablePlan};
 use common::protocol::task::{TaskKind, TaskResult};
@@ -101,12 +100,7 @@ pub(crate) async fn validate_reloaded_keys(
         .alter_foreign_keys(work, KeyOperation::Validate);
     match ctx.meter.timed(WaitOn::Target, validating).await {
         Err(error) if error.class == ErrorClass::Permanent => {
-            let side = ctx
-                .job
-                .spec
-                .reverse
-                .as_ref()
-                .map_or(Side::Target, |reverse| reverse.feeds);
+            let side = ctx.job.spec.fed_side();
             let note = format!(
                 "foreign keys on the {side} remain NOT VALID: {}",
                 error.failure.what

@@ -98,7 +98,7 @@ fn add_reload_remedy(ctx: &TaskContext, table: TableNo, mut error: Error) -> Err
     let (Ok(plan), Ok(table)) = (ctx.plan(), ctx.table(table)) else {
         return error;
     };
-    let can_reload = plan.follow != FollowMode::Off && spec.makes_tables() && spec.reload.is_none();
+    let can_reload = plan.follow != FollowMode::Off && spec.makes_tables() && !spec.is_reload();
     let has_unique = table.target.indexes.iter().any(|index| index.unique);
     if code == Code::TargetRejected && can_reload && has_unique && error.failure.fixes.is_empty() {
         let reload = spec

@@ -32,7 +32,12 @@ use crate::task::verify::repair::missing_keys;
 use crate::task::verify::schema_check;
 
 pub(crate) async fn run(ctx: &TaskContext) -> Result<TaskResult> {
-    if ctx.job.spec.repairs_schema {
+    if ctx
+        .job
+        .spec
+        .repair()
+        .is_some_and(|repair| repair.repairs_schema)
+    {
         return Box::pin(missing_keys::create(ctx)).await;
     }
     let (plan, spec) = (ctx.plan()?, &ctx.job.spec);

@@ -36,9 +36,9 @@ pub(crate) async fn run(ctx: &TaskContext) -> Result<TaskResult> {
     };
     // Without a copy, only table syncs write to these tables, so they need no transactions.
     let is_validated = |table: &&TablePlan| {
-        let copies = ctx.job.spec.purpose.is_migration() && !ctx.job.spec.has_rows();
+        let copies = ctx.job.spec.moves_rows() && !ctx.job.spec.has_rows();
         let is_kept = !copies && table.target.keeps_storage_engine();
-        (ctx.job.spec.reverse.is_none() && !is_kept)
+        (!ctx.job.spec.is_reverse() && !is_kept)
             || plan.log_gap(table) != Some(LogGap::NonTransactional)
     };
     let tables = plan
@@ -48,7 +48,7 @@ pub(crate) async fn run(ctx: &TaskContext) -> Result<TaskResult> {
         .map(for_creation)
         .collect();
     let mut objects = plan.objects.clone();
-    if ctx.job.spec.reverse.is_some() {
+    if ctx.job.spec.is_reverse() {
         // The active side is not changed before the commit point, and has these objects anyway.
         objects.clear();
     }
@@ -137,7 +137,7 @@ async fn check_before_destroying(ctx: &TaskContext) -> Result<()> {
 fn add_remedies(ctx: &TaskContext, mut error: Error) -> Error {
     let (spec, failure) = (&ctx.job.spec, &mut error.failure);
     let is_refused = error.class == ErrorClass::Permanent && failure.code == Code::TargetRejected;
-    if is_refused && failure.fixes.is_empty() && spec.makes_tables() && spec.reload.is_none() {
+    if is_refused && failure.fixes.is_empty() && spec.makes_tables() && !spec.is_reload() {
         failure.add_remedies([
             Remedy::on_target("fix the cause on the target").then(Action::Resume),
             Remedy::step("or change the source")

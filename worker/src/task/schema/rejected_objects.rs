@@ -22,7 +22,7 @@ pub(super) async fn find(ctx: &TaskContext) -> Result<Vec<Item>> {
         .iter()
         .filter(|object| !object.is_value() && original.contains(&object.title()));
     let optional = Vec::from_iter(optional.cloned());
-    if optional.is_empty() || spec.target.is_archive() || spec.reverse.is_some() {
+    if optional.is_empty() || spec.target.is_archive() || spec.is_reverse() {
         return Ok(Vec::new());
     }
     // An inspection skips the objects that depend on unselected tables.

@@ -76,7 +76,7 @@ pub(crate) async fn create_missing_tables(
 async fn define(ctx: &TaskContext, mut work: DdlRequest) -> Result<TaskResult> {
     let (plan, target) = (ctx.plan()?, ctx.target()?);
     let target = target.writable()?;
-    if work.spec.reload.is_some() || matches!(work.kind, TaskKind::Batch(_)) {
+    if work.spec.is_reload() || matches!(work.kind, TaskKind::Batch(_)) {
         // These objects were inspected again, and include those that the target has already refused.
         let optional = plan.objects.iter().filter(|object| object.optional);
         let optional = BTreeSet::from_iter(optional.map(SchemaObject::title));
@@ -141,7 +141,7 @@ pub(super) async fn tables_without_row_security(
 async fn read_limits(ctx: &TaskContext, work: &DdlRequest) -> Result<AccessLimits> {
     let (limits, spec) = (read_privileges(ctx, work).await?, &ctx.job.spec);
     // The plan of such a job omits or renames the objects that enable row-level security.
-    let needs_catalog = spec.reload.is_some()
+    let needs_catalog = spec.is_reload()
         || work.kind != TaskKind::Create
         || !spec.rules.is_empty()
         || !spec.schema_map.is_empty()

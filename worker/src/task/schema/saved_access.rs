@@ -105,7 +105,7 @@ fn replicates_restrictions(ctx: &TaskContext) -> Result<bool> {
     Ok(plan.follow == FollowMode::Live
         && plan.source.engine == plan.target.engine
         && spec.makes_tables()
-        && spec.reload.is_none()
+        && !spec.is_reload()
         && ctx.target()?.writable()?.enforces_access_limits())
 }
 

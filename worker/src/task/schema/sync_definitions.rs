@@ -53,7 +53,7 @@ pub(crate) async fn prepare(
         match state {
             // A reload also restores the write block of the inactive side, and rows that are not synced.
             TargetTableState::Absent
-                if spec.reverse.is_some()
+                if spec.is_reverse()
                     || matches!(cause(ctx, *no), None | Some(StaleCause::Requested)) =>
             {
                 _ = outdated.insert(*no)
@@ -102,7 +102,7 @@ pub(crate) async fn finish(ctx: &TaskContext, tables: &BTreeSet<TableNo>) -> Res
     Box::pin(create_checks(ctx, &tables, &lost)).await?;
     match Box::pin(create_keys(ctx, incomplete)).await {
         // An index of the active side's own must not end reverse replication.
-        Err(error) if error.class == ErrorClass::Permanent && ctx.job.spec.reverse.is_some() => {
+        Err(error) if error.class == ErrorClass::Permanent && ctx.job.spec.is_reverse() => {
             tracing::warn!(lease = %ctx.lease, %error, "cannot create an index or key on the inactive side");
             Ok(())
         }
@@ -523,7 +523,7 @@ pub(crate) async fn create_keys(ctx: &TaskContext, mut tables: Vec<TablePlan>) -
     }
     tables.retain(|table| !table.target.foreign_keys.is_empty());
     // Added tables are not yet at the position of the tables that they reference.
-    if tables.is_empty() || ctx.job.spec.reload.is_some() {
+    if tables.is_empty() || ctx.job.spec.is_reload() {
         return Ok(());
     }
     let kind = TaskKind::Batch(vec![TaskKind::ForeignKeys { table }; tables.len()]);

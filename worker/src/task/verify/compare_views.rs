@@ -59,7 +59,7 @@ pub(crate) async fn run(
         }
         statuses.push(to_status(object, comparison, verdict));
     }
-    if !wrong.is_empty() && ctx.job.spec.purpose.is_migration() {
+    if !wrong.is_empty() && ctx.job.spec.moves_rows() {
         statuses.extend(drop_wrong_views(ctx, &porting, wrong).await?);
     }
     Ok(TaskResult::Ported(statuses))

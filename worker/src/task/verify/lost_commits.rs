@@ -29,7 +29,7 @@ pub(crate) async fn check_before(ctx: &TaskContext, task: &TaskKind) -> Result<(
             .is_some_and(|servers| servers.target.is_none()),
         _ => false,
     };
-    if !is_due || !spec.purpose.is_migration() || spec.has_rows() || spec.target.is_archive() {
+    if !is_due || !spec.moves_rows() || spec.has_rows() || spec.target.is_archive() {
         return Ok(());
     }
     let Some(found) = ctx.target()?.writable()?.ledger_rows(&ctx.job.uid).await? else {

@@ -95,7 +95,7 @@ pub(crate) async fn with_schema_check(
     if mark == Some(BEFORE_CUTOVER) {
         return Box::pin(schema_check::run(ctx, None)).await;
     }
-    let result = if ctx.job.spec.purpose.is_migration() {
+    let result = if ctx.job.spec.moves_rows() {
         let checked = Box::pin(schema_check::run(ctx, mark)).await?;
         let keys = Box::pin(super::key_collation::review(ctx)).await?;
         ctx.plan()?.attach_items(checked, Vec::from_iter(keys))
@@ -109,7 +109,7 @@ pub(crate) async fn with_schema_check(
             format_name_list(&found.errors)
         );
         let mut drop_key = Remedy::on_target("drop the foreign key on the target");
-        if ctx.job.spec.purpose.is_migration() {
+        if ctx.job.spec.moves_rows() {
             drop_key = drop_key.then(Action::Resume);
         }
         let failure = Failure::new(Code::SchemaDiffers, what)
@@ -170,9 +170,9 @@ fn may_have_bypassed_keys(plan: &Plan, spec: &JobSpec) -> bool {
         .tables
         .iter()
         .flat_map(|table| &table.target.foreign_keys);
-    spec.reload.is_none()
+    !spec.is_reload()
         && plan.target.archive.is_none()
-        && (!spec.purpose.is_migration()
+        && (!spec.moves_rows()
             || !spec.makes_tables()
             || plan.follow == FollowMode::Live
             || keys.any(|key| !own.has_parent_of(key)))
@@ -184,7 +184,7 @@ async fn find_violations(ctx: &TaskContext, is_cutover: bool) -> Result<Violatio
         return Ok(found);
     }
     let target = ctx.target()?;
-    let stored = if spec.purpose.is_migration() {
+    let stored = if spec.moves_rows() {
         TargetTables::read(&*target, spec).await?
     } else {
         // The plan of a verification has the target's own definitions.
@@ -333,7 +333,7 @@ impl TargetKey<'_> {
         }
         let is_planned = self.child.is_some_and(|no| {
             let mut planned = plan.table(no).target.foreign_keys.iter();
-            (spec.reverse.is_some() || plan.has_created(spec, no))
+            (spec.is_reverse() || plan.has_created(spec, no))
                 && planned.any(|key| key.columns == self.key.columns)
         });
         if !is_planned {
@@ -379,14 +379,12 @@ impl TargetKey<'_> {
             return Ok(None);
         };
         let example = first_value(target, self.table.clone(), key, condition).await;
-        let caveat = if spec.moves_database_of_server()
-            && spec.reverse.is_some()
-            && self.referenced.is_none()
-        {
-            ", possibly only until the switch brings both databases up to date"
-        } else {
-            ""
-        };
+        let caveat =
+            if spec.moves_database_of_server() && spec.is_reverse() && self.referenced.is_none() {
+                ", possibly only until the switch brings both databases up to date"
+            } else {
+                ""
+            };
         Ok(Some(format!(
             "rows violate foreign key {}: {count} in {} (parent {}){}{caveat}",
             key.name,
@@ -414,7 +412,7 @@ impl TargetKey<'_> {
         };
         let is_whole =
             |no: TableNo| !plan.table(no).has_filter() && !plan.is_shared(plan.table(no));
-        let may_fail = if spec.purpose.is_migration() || spec.purpose == JobPurpose::Assess {
+        let may_fail = if spec.moves_rows() || spec.purpose == JobPurpose::Assess {
             !plan.has_created(spec, child)
         } else {
             // A failure would replace the report of the differences.
@@ -423,7 +421,7 @@ impl TargetKey<'_> {
         let applies = self.key.is_validated()
             && !self.is_pending
             && may_fail
-            && spec.reverse.is_none()
+            && !spec.is_reverse()
             && !spec.allow_changing_source
             && self.tables().all(is_whole);
         let (child, parent) = (plan.table(child), &plan.table(parent).source);

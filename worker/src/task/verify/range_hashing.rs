@@ -105,7 +105,7 @@ impl<'a> RangeReader<'a> {
             key_conditions: None,
             rows_per_second,
             pinned: false,
-            counts_target: !ctx.job.spec.purpose.is_migration(),
+            counts_target: !ctx.job.spec.moves_rows(),
             snapshot: None,
             snapshot_parts: Vec::new(),
             source_digests: None,
@@ -455,7 +455,7 @@ impl<'a> RangeReader<'a> {
     pub(crate) async fn matching_server_checksum(&self) -> Result<Option<Digest>> {
         let fast = match &self.ctx.job.spec.purpose {
             JobPurpose::Verify(options) => options.fast,
-            JobPurpose::Migrate => {
+            JobPurpose::Migrate | JobPurpose::Reload(_) | JobPurpose::Reverse(_) => {
                 let engine = self.ctx.job.spec.source.engine();
                 engine.is_some_and(|engine| engine.facts().folds_cheaply)
             }
@@ -552,7 +552,7 @@ pub(crate) fn target_read_request(
 /// original values in the columns with an accepted loss.
 fn former_source_losses(spec: &JobSpec, table: &TablePlan) -> Vec<Vec<PossibleLoss>> {
     let name = table.source.full_name();
-    let mut unlike = Vec::from_iter(spec.reverse.iter().flat_map(|reverse| &reverse.unlike));
+    let mut unlike = Vec::from_iter(spec.unlike_columns().iter());
     unlike.retain(|(table, _)| *table == name);
     if unlike.is_empty() {
         return Vec::new();

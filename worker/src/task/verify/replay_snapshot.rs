@@ -53,8 +53,8 @@ pub(crate) async fn choose_stop_position(
 ) -> Result<Position> {
     let (plan, spec) = (ctx.plan()?, &ctx.job.spec);
     let dialect = plan.source.engine.dialect();
-    let is_needed = spec.purpose.is_migration()
-        && spec.reload.is_none()
+    let is_needed = spec.moves_rows()
+        && !spec.is_reload()
         && spec.parallel.max_source_connections != Some(1)
         && !dialect.logs_net_changes()
         && (has_unlogged_cascades

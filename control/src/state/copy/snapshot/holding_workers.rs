@@ -19,14 +19,18 @@ impl State {
     /// Removes holders that are lost or should release the snapshot, and asks further workers to
     /// import it.
     pub(super) fn update_holders(&mut self, id: JobId) {
-        let Some(job) = self.jobs.get_mut(&id).filter(|job| job.snapshot.is_open()) else {
+        let Some(job) = self
+            .jobs
+            .get_mut(&id)
+            .filter(|job| job.copy.snapshot.is_open())
+        else {
             return;
         };
-        for (worker, no) in job.snapshot.members.clone() {
+        for (worker, no) in job.copy.snapshot.members.clone() {
             let task = &job.units[no];
             let is_leased = matches!(task.stage, TaskStage::Leased { .. });
             if !is_leased && matches!(task.kind.snapshot(), Some(SnapshotTask::Import(_))) {
-                job.snapshot.declined.insert(worker);
+                job.copy.snapshot.declined.insert(worker);
             }
             // An open snapshot holds back vacuum or purge, so a paused job does not keep one.
             let is_leaving = job.intent != Intent::Run
@@ -46,8 +50,8 @@ impl State {
             if spare == 0 {
                 break;
             }
-            let was_invited =
-                job.snapshot.members.contains_key(worker) || job.snapshot.declined.contains(worker);
+            let was_invited = job.copy.snapshot.members.contains_key(worker)
+                || job.copy.snapshot.declined.contains(worker);
             if record.draining || was_invited {
                 continue;
             }
@@ -84,10 +88,10 @@ impl State {
                 )));
             }
         };
-        job.snapshot.ddl_baseline = job.snapshot.ddl_baseline.take().or(ddl_baseline);
+        job.copy.snapshot.ddl_baseline = job.copy.snapshot.ddl_baseline.take().or(ddl_baseline);
         if is_new {
             let may_miss_writes = opened.mark.is_none() || job.has_copied_untracked_table();
-            let snapshot = &mut job.snapshot;
+            let snapshot = &mut job.copy.snapshot;
             snapshot.needs_recheck |= may_miss_writes || opened.mark != snapshot.mark;
             snapshot.mark.clone_from(&opened.mark);
             snapshot.taken_at = now;
@@ -109,7 +113,7 @@ impl Job {
             let source = plan.source.engine.dialect();
             plan.tables.iter().any(|table| !source.marks(&table.source))
         });
-        is_untracked && self.snapshot.mark.is_some()
+        is_untracked && self.copy.snapshot.mark.is_some()
     }
 
     /// Returns the number of additional reads that each holder can serve, or `None` if any worker
@@ -162,25 +166,27 @@ impl Job {
         failure: &Failure,
     ) -> bool {
         // A Hold task names a table only if it has yielded the table's lock, which is not an error.
-        let hold = self.snapshot.members.get(&worker).copied();
+        let hold = self.copy.snapshot.members.get(&worker).copied();
         let has_yielded = failure.table.is_some() && hold.map(WorkUnit::Task) == Some(unit);
         let mut tables = self.plan.iter().flat_map(|plan| &plan.tables);
         let table = failure
             .table
             .as_ref()
             .and_then(|name| tables.position(|table| table.source.full_name() == *name));
-        self.snapshot
+        self.copy
+            .snapshot
             .protected
             .extend(table.map(|at| TableNo(at as u32)));
         self.remove_holder(worker);
         if table.is_some() || self.holders().next().is_none() {
-            self.snapshot.failures = self
+            self.copy.snapshot.failures = self
+                .copy
                 .snapshot
                 .failures
                 .saturating_add(u16::from(!has_yielded));
             self.close_snapshot();
         }
-        self.snapshot.failures >= limits::ATTEMPTS_MAX
+        self.copy.snapshot.failures >= limits::ATTEMPTS_MAX
     }
 
     /// Revokes all work that holds or reads the snapshot, so that no late result is attributed to
@@ -209,25 +215,25 @@ impl Job {
                 self.units.unassign_partition(no, Millis(0));
             }
         }
-        self.snapshot.members.clear();
-        self.snapshot.step = SnapshotStep::Closed;
+        self.copy.snapshot.members.clear();
+        self.copy.snapshot.step = SnapshotStep::Closed;
     }
 
     pub(super) fn open_request(&self, sessions: u32) -> OpenSnapshotRequest {
         OpenSnapshotRequest {
             sessions,
-            mark: self.snapshot.mark.clone(),
+            mark: self.copy.snapshot.mark.clone(),
             exports: self
                 .holders()
                 .filter_map(|(_, opened)| opened.export.clone())
                 .collect(),
-            protected: self.snapshot.protected.clone(),
+            protected: self.copy.snapshot.protected.clone(),
         }
     }
 
     /// Returns whether holders store the table's partitions, which must then keep their ranges.
     pub(crate) fn is_protected(&self, table: TableNo) -> bool {
-        self.snapshot.protected.contains(&table)
+        self.copy.snapshot.protected.contains(&table)
     }
 
     /// Returns the partitions of the protected tables that a worker can store, smallest table first.
@@ -237,7 +243,7 @@ impl Job {
             return partitions;
         };
         let with_size = |no: &TableNo| (plan.table(*no).source.bytes_estimate, *no);
-        let mut tables = Vec::from_iter(self.snapshot.protected.iter().map(with_size));
+        let mut tables = Vec::from_iter(self.copy.snapshot.protected.iter().map(with_size));
         tables.sort_unstable();
         let (mut bytes, mut ranges) = (0, 0);
         for (size, table) in tables {
@@ -273,7 +279,7 @@ impl Job {
     /// Returns the number of sessions that additional workers may open.
     fn spare_sessions(&self) -> u32 {
         let is_exported = self.holders().any(|(_, opened)| opened.export.is_some());
-        if self.intent != Intent::Run || (!is_exported && self.snapshot.mark.is_none()) {
+        if self.intent != Intent::Run || (!is_exported && self.copy.snapshot.mark.is_none()) {
             return 0;
         }
         let sessions = |no: &TaskNo| match self.units[*no].kind.snapshot() {
@@ -281,19 +287,20 @@ impl Job {
             Some(SnapshotTask::Hold(opened)) if !is_exported => opened.sessions,
             _ => 1,
         };
-        let open = self.snapshot.members.values().map(sessions);
+        let open = self.copy.snapshot.members.values().map(sessions);
         open.fold(self.session_budget(), u32::saturating_sub)
     }
 
     fn holders(&self) -> impl Iterator<Item = (WorkerId, &OpenedSnapshot)> {
-        self.snapshot
+        self.copy
+            .snapshot
             .members
             .keys()
             .filter_map(|worker| Some((*worker, self.held_by(*worker)?)))
     }
 
     fn held_by(&self, worker: WorkerId) -> Option<&OpenedSnapshot> {
-        let task = self.units.task(*self.snapshot.members.get(&worker)?)?;
+        let task = self.units.task(*self.copy.snapshot.members.get(&worker)?)?;
         match (&task.stage, task.kind.snapshot()?) {
             (TaskStage::Leased { .. }, SnapshotTask::Hold(opened)) => Some(opened),
             _ => None,
@@ -316,11 +323,11 @@ impl Job {
 
     fn lease_to_member(&mut self, no: TaskNo, worker: WorkerId, now: Millis) {
         self.units.lease_task(no, worker, now);
-        self.snapshot.members.insert(worker, no);
+        self.copy.snapshot.members.insert(worker, no);
     }
 
     fn remove_holder(&mut self, worker: WorkerId) {
-        if let Some(no) = self.snapshot.members.remove(&worker) {
+        if let Some(no) = self.copy.snapshot.members.remove(&worker) {
             self.units.set_task_stage(no, TaskStage::Dropped);
         }
     }

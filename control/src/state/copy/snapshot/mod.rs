@@ -63,7 +63,7 @@ impl Job {
     }
 
     fn is_read_in_snapshot(&self, table: TableNo) -> bool {
-        self.uses_snapshot() || self.snapshot.page_tables.contains(&table)
+        self.uses_snapshot() || self.copy.snapshot.page_tables.contains(&table)
     }
 
     fn partition_reads_snapshot(&self, no: PartitionNo) -> bool {
@@ -76,19 +76,19 @@ impl Job {
         self.phase() == Phase::Copying
             && self.uses_snapshot()
             && self.ending().is_none()
-            && self.source_proof == CopyConsistency::Open
+            && self.copy.consistency == CopyConsistency::Open
     }
 
     /// Returns whether partitions may be copied, which is false while the job has no source server,
     /// a snapshot is being taken or outdated rows are being replaced.
     pub(crate) fn allows_copying(&self) -> bool {
         !self.awaits_source()
-            && (!self.needs_holders() || self.snapshot.step == SnapshotStep::Copying)
+            && (!self.needs_holders() || self.copy.snapshot.step == SnapshotStep::Copying)
     }
 
     /// Returns whether the table's copy may differ from its rows at the time of the snapshot.
     pub(crate) fn may_be_inconsistent(&self, table: TableNo) -> bool {
-        self.snapshot.unstable.contains(&table) || self.snapshot.unproven.contains(&table)
+        self.copy.snapshot.unstable.contains(&table) || self.copy.snapshot.unproven.contains(&table)
     }
 
     /// Names the tables that may be inconsistent, for the job's status and a backup's manifest.
@@ -96,7 +96,11 @@ impl Job {
         let Some(plan) = &self.plan else {
             return Vec::new();
         };
-        let tables = self.snapshot.unstable.union(&self.snapshot.unproven);
+        let tables = self
+            .copy
+            .snapshot
+            .unstable
+            .union(&self.copy.snapshot.unproven);
         Vec::from_iter(tables.map(|no| {
             format!(
                 "{}: may be inconsistent: the table may have changed during the copy in a way that the \
@@ -107,12 +111,12 @@ impl Job {
     }
 
     pub(crate) fn snapshot_ddl_baseline(&self) -> Option<String> {
-        self.snapshot.ddl_baseline.clone()
+        self.copy.snapshot.ddl_baseline.clone()
     }
 
     /// Whether any difference between the source's catalog and the plan arose after the snapshot.
     pub(crate) fn snapshot_has_planned_schema(&self) -> bool {
-        self.source_proof == CopyConsistency::Snapshot && self.snapshot.schema_as_planned()
+        self.copy.consistency == CopyConsistency::Snapshot && self.copy.snapshot.schema_as_planned()
     }
 
     fn add_snapshot_task(&mut self, task: SnapshotTask) {
@@ -120,21 +124,21 @@ impl Job {
     }
 
     fn begin_taking(&mut self) -> SnapshotStep {
-        self.snapshot.declined.clear();
-        self.snapshot.unproven.clear();
-        self.snapshot.ddl_baseline = None;
+        self.copy.snapshot.declined.clear();
+        self.copy.snapshot.unproven.clear();
+        self.copy.snapshot.ddl_baseline = None;
         let mut request = self.open_request(self.session_budget());
-        request.mark = request.mark.or_else(|| self.mark.clone());
+        request.mark = request.mark.or_else(|| self.copy.write_counters.clone());
         self.add_snapshot_task(SnapshotTask::Take(request));
         SnapshotStep::Taking
     }
 
     fn step_snapshot(&mut self, now: Millis) -> Result<(), Failure> {
-        if self.snapshot.step == SnapshotStep::Closed {
-            self.snapshot.step = self.begin_taking();
+        if self.copy.snapshot.step == SnapshotStep::Closed {
+            self.copy.snapshot.step = self.begin_taking();
         }
         while self.is_snapshot_step_done() {
-            self.snapshot.step = match self.snapshot.step {
+            self.copy.snapshot.step = match self.copy.snapshot.step {
                 SnapshotStep::Closed | SnapshotStep::Taking | SnapshotStep::Probing => break,
                 SnapshotStep::Importing => self.begin_rechecking(now),
                 SnapshotStep::Rechecking => self.begin_discarding()?,
@@ -149,11 +153,11 @@ impl Job {
     /// Returns whether the current step's tasks are done. It normally ignores the work on copied
     /// tables, which is slow and does not need the snapshot.
     fn is_snapshot_step_done(&self) -> bool {
-        let step = self.snapshot.step;
+        let step = self.copy.snapshot.step;
         let is_awaited = |no: TaskNo| match &self.units[no].kind {
             kind if self.is_early_work(kind) => {
                 step == SnapshotStep::Rechecking
-                    && (self.snapshot.needs_recheck || !self.snapshot.rewrites.is_empty())
+                    && (self.copy.snapshot.needs_recheck || !self.copy.snapshot.rewrites.is_empty())
             }
             kind => !matches!(kind.snapshot(), Some(SnapshotTask::Hold(_))),
         };
@@ -163,10 +167,11 @@ impl Job {
     }
 
     fn begin_copying(&mut self) -> SnapshotStep {
-        self.snapshot.outdated.clear();
+        self.copy.snapshot.outdated.clear();
         self.finish_rewrites();
-        if self.snapshot.counted.is_none() {
-            let check_schema = self.mark.is_none() || self.mark != self.snapshot.mark;
+        if self.copy.snapshot.counted.is_none() {
+            let check_schema = self.copy.write_counters.is_none()
+                || self.copy.write_counters != self.copy.snapshot.mark;
             self.add_snapshot_task(SnapshotTask::Count { check_schema });
         }
         if self.copies_large_objects() {
@@ -177,6 +182,7 @@ impl Job {
 
     fn begin_confirming(&mut self) -> SnapshotStep {
         let counts = self
+            .copy
             .snapshot
             .counted
             .iter()
@@ -191,8 +197,8 @@ impl Job {
     }
 
     fn begin_probing(&mut self, now: Millis) -> Result<SnapshotStep, Failure> {
-        let changed = std::mem::take(&mut self.snapshot.changed);
-        self.snapshot.unstable = changed
+        let changed = std::mem::take(&mut self.copy.snapshot.changed);
+        self.copy.snapshot.unstable = changed
             .iter()
             .filter_map(|no| self.units.table_of(*no))
             .collect();
@@ -200,26 +206,27 @@ impl Job {
         self.close_snapshot();
         // A backup represents the time of its snapshot. Tables that the job did not create may not
         // allow a DELETE.
-        let may_catch_up = !self.snapshot.catching_up
+        let may_catch_up = !self.copy.snapshot.catching_up
             && self.spec.makes_tables()
             && !self.spec.target.is_archive();
-        let watch_ms = (now.since(self.snapshot.taken_at) / limits::SNAPSHOT_WATCH_DIVISOR)
+        let watch_ms = (now.since(self.copy.snapshot.taken_at) / limits::SNAPSHOT_WATCH_DIVISOR)
             .clamp(limits::SNAPSHOT_WATCH_MS_MIN, limits::SNAPSHOT_WATCH_MS_MAX);
         self.add_snapshot_task(SnapshotTask::Probe {
             mark: self
+                .copy
                 .snapshot
                 .mark
                 .clone()
-                .filter(|_| self.snapshot.unstable.is_empty()),
+                .filter(|_| self.copy.snapshot.unstable.is_empty()),
             watch_ms: may_catch_up.then_some(watch_ms),
-            schema_as_planned: self.snapshot.schema_as_planned(),
+            schema_as_planned: self.copy.snapshot.schema_as_planned(),
         });
         Ok(SnapshotStep::Probing)
     }
 
     /// Compares the copied rows with the server's counts. Workers do so for tables with a row filter.
     fn check_row_counts(&mut self) -> Result<(), Failure> {
-        let (Some(plan), Some(counted)) = (&self.plan, &self.snapshot.counted) else {
+        let (Some(plan), Some(counted)) = (&self.plan, &self.copy.snapshot.counted) else {
             return Ok(());
         };
         let tables = plan.tables.iter().zip(&self.totals).zip(&counted.tables);
@@ -236,7 +243,7 @@ impl Job {
                 );
                 return Err(Failure::new(Code::RowCountMismatch, what));
             }
-            self.snapshot.unstable.insert(no);
+            self.copy.snapshot.unstable.insert(no);
         }
         Ok(())
     }
@@ -254,29 +261,29 @@ impl Job {
             (T::Import(_), TaskResult::Snapshot(R::NotImported))
             | (T::Discard { .. }, TaskResult::Done) => {}
             (T::Count { .. }, TaskResult::Snapshot(R::Counted(counted))) => {
-                self.snapshot.counted = Some(counted.clone());
+                self.copy.snapshot.counted = Some(counted.clone());
             }
             (T::Recheck { partition, .. }, TaskResult::Digested(found)) => {
                 self.record_recheck(*partition, *found);
             }
             (T::Probe { .. }, TaskResult::Snapshot(R::Probed(activity))) => match activity {
-                SourceActivity::Unchanged => self.source_proof = CopyConsistency::Unmoved,
-                SourceActivity::Unknown => self.source_proof = CopyConsistency::Snapshot,
+                SourceActivity::Unchanged => self.copy.consistency = CopyConsistency::Unmoved,
+                SourceActivity::Unknown => self.copy.consistency = CopyConsistency::Snapshot,
                 // Take one more snapshot, to include late writes to a source that is now idle.
                 SourceActivity::Idle => {
-                    self.snapshot.catching_up = true;
-                    self.snapshot.mark = None;
-                    self.snapshot.step = SnapshotStep::Closed;
+                    self.copy.snapshot.catching_up = true;
+                    self.copy.snapshot.mark = None;
+                    self.copy.snapshot.step = SnapshotStep::Closed;
                 }
             },
             (T::Probe { .. }, TaskResult::Noted(names)) => {
-                self.source_proof = CopyConsistency::Snapshot;
+                self.copy.consistency = CopyConsistency::Snapshot;
                 let names = BTreeSet::from_iter(names);
                 let tables = self.plan.iter().flat_map(|plan| &plan.tables);
                 let named = (0u32..)
                     .zip(tables)
                     .filter(|(_, table)| names.contains(&table.source.full_name()));
-                self.snapshot.unproven = named.map(|(no, _)| TableNo(no)).collect();
+                self.copy.snapshot.unproven = named.map(|(no, _)| TableNo(no)).collect();
             }
             _ => return false,
         }

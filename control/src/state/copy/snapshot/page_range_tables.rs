@@ -16,24 +16,24 @@ use common::schema::RangeKind;
 impl Job {
     /// Resets the snapshot when the job enters the Copying phase.
     pub(crate) fn restart_snapshot(&mut self) {
-        self.snapshot.restart();
+        self.copy.snapshot.restart();
         let Some(plan) = self.plan.as_ref().filter(|plan| !plan.snapshot) else {
             return;
         };
         for (no, (table, totals)) in (0u32..).zip(plan.tables.iter().zip(&self.totals)) {
             if table.split.needs_snapshot() && totals.committed < totals.partitions {
-                self.snapshot.page_tables.insert(TableNo(no));
+                self.copy.snapshot.page_tables.insert(TableNo(no));
             }
         }
         // A table that was dropped meanwhile cannot be locked.
-        self.snapshot.protected.clear();
+        self.copy.snapshot.protected.clear();
         self.release_finished_tables();
     }
 
     pub(super) fn is_copying_page_tables(&self) -> bool {
         self.phase() == Phase::Copying
             && self.ending().is_none()
-            && !self.snapshot.page_tables.is_empty()
+            && !self.copy.snapshot.page_tables.is_empty()
     }
 
     /// Returns the condition under which the table's page ranges are currently read.
@@ -52,8 +52,8 @@ impl Job {
         if let Some(table) = self.units.table_of(no).filter(|_| is_rewrite)
             && !self.is_read_in_snapshot(table)
         {
-            self.snapshot.page_tables.insert(table);
-            self.snapshot.needs_recheck = true;
+            self.copy.snapshot.page_tables.insert(table);
+            self.copy.snapshot.needs_recheck = true;
             // An open snapshot may be older than the rewrite.
             self.close_snapshot();
         }
@@ -63,11 +63,11 @@ impl Job {
     pub(super) fn step_page_snapshot(&mut self, now: Millis) -> Result<bool, Failure> {
         loop {
             self.release_finished_tables();
-            if self.snapshot.page_tables.is_empty() {
+            if self.copy.snapshot.page_tables.is_empty() {
                 self.close_snapshot();
                 return Ok(true);
             }
-            self.snapshot.step = match self.snapshot.step {
+            self.copy.snapshot.step = match self.copy.snapshot.step {
                 SnapshotStep::Closed => self.begin_taking(),
                 SnapshotStep::Copying => break,
                 _ if self
@@ -82,7 +82,7 @@ impl Job {
                 SnapshotStep::Importing => self.begin_rechecking(now),
                 SnapshotStep::Rechecking => self.begin_discarding()?,
                 SnapshotStep::Discarding => {
-                    self.snapshot.outdated.clear();
+                    self.copy.snapshot.outdated.clear();
                     self.finish_rewrites();
                     SnapshotStep::Copying
                 }
@@ -104,7 +104,7 @@ impl Job {
     /// Removes the tables that are fully copied or left to a reload, unless outdated rows are being
     /// found or replaced.
     fn release_finished_tables(&mut self) {
-        let snapshot = &self.snapshot;
+        let snapshot = &self.copy.snapshot;
         if snapshot.step == SnapshotStep::Rechecking
             || !snapshot.outdated.is_empty()
             || !snapshot.rewrites.is_empty()
@@ -117,8 +117,8 @@ impl Job {
             totals.committed >= totals.partitions || self.tables.is_skipped(*table)
         });
         for table in finished {
-            self.snapshot.page_tables.remove(&table);
-            self.snapshot.protected.remove(&table);
+            self.copy.snapshot.page_tables.remove(&table);
+            self.copy.snapshot.protected.remove(&table);
         }
     }
 

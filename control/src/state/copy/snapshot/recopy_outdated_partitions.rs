@@ -18,7 +18,7 @@ use common::verify::planner::{ranges_apply_to_target, use_rowid_alias};
 impl Job {
     /// Ends the transactions in flight, so that each partition is committed or absent, and rechecks the committed ones.
     pub(super) fn begin_rechecking(&mut self, now: Millis) -> SnapshotStep {
-        if self.snapshot.needs_recheck {
+        if self.copy.snapshot.needs_recheck {
             let units = self.units.revoke_partitions(now);
             if !units.is_empty() {
                 self.units.add_task(TaskKind::Resolve {
@@ -33,7 +33,7 @@ impl Job {
             unchecked.retain(|table, _| self.is_followed() && !self.rewrites_in_place(*table));
             self.add_rechecks(|table| !unchecked.contains_key(&table));
             let unchecked = unchecked.into_values().flatten();
-            self.snapshot.changed = unchecked.map(|(no, _)| no).collect();
+            self.copy.snapshot.changed = unchecked.map(|(no, _)| no).collect();
         }
         SnapshotStep::Rechecking
     }
@@ -43,7 +43,7 @@ impl Job {
     pub(crate) fn record_lost_commits(&mut self, units: &[ResolveUnit], outcomes: &[bool]) {
         for (unit, is_committed) in units.iter().zip(outcomes) {
             let partition = &self.units[unit.partition];
-            if self.snapshot.step == SnapshotStep::Rechecking
+            if self.copy.snapshot.step == SnapshotStep::Rechecking
                 && partition.epoch == unit.fence
                 && matches!(partition.stage, PartitionStage::Committing { .. })
                 && !is_committed
@@ -64,7 +64,7 @@ impl Job {
     }
 
     pub(super) fn add_rechecks(&mut self, is_selected: impl Fn(TableNo) -> bool) {
-        self.snapshot.changed.clear();
+        self.copy.snapshot.changed.clear();
         for (_, copied) in self
             .copied_by_table()
             .into_iter()
@@ -85,18 +85,22 @@ impl Job {
             return;
         };
         let differs = copied.loaded.digest != found;
-        if self.snapshot.step == SnapshotStep::Rechecking && self.rewrites_in_place(table) {
+        if self.copy.snapshot.step == SnapshotStep::Rechecking && self.rewrites_in_place(table) {
             self.record_rewrite(table, no, found, differs);
         } else if differs {
-            self.snapshot.changed.insert(no);
+            self.copy.snapshot.changed.insert(no);
         }
     }
 
     /// Makes the changed partitions wait for a new copy. Their rows stay listed as outdated until all Discard tasks are
     /// done, whatever happens to the snapshot or the job in between.
     pub(super) fn begin_discarding(&mut self) -> Result<SnapshotStep, Failure> {
-        if let Some(plan) = self.plan.clone().filter(|_| self.snapshot.needs_recheck) {
-            let changed = std::mem::take(&mut self.snapshot.changed);
+        if let Some(plan) = self
+            .plan
+            .clone()
+            .filter(|_| self.copy.snapshot.needs_recheck)
+        {
+            let changed = std::mem::take(&mut self.copy.snapshot.changed);
             let tables = self.copied_by_table().into_iter();
             let outdated: Vec<OutdatedPartitions> = tables
                 .filter(|(table, _)| !self.rewrites_in_place(*table))
@@ -116,11 +120,11 @@ impl Job {
                     self.reset_partition(group.table, *no);
                 }
             }
-            self.snapshot.outdated.extend(outdated);
-            self.snapshot.needs_recheck = false;
-            self.snapshot.counted = None;
+            self.copy.snapshot.outdated.extend(outdated);
+            self.copy.snapshot.needs_recheck = false;
+            self.copy.snapshot.counted = None;
         }
-        for outdated in self.snapshot.outdated.clone() {
+        for outdated in self.copy.snapshot.outdated.clone() {
             self.add_snapshot_task(SnapshotTask::Discard {
                 outdated,
                 ranges: Vec::new(),
@@ -147,7 +151,7 @@ impl Job {
     }
 
     fn reset_partition(&mut self, table: TableNo, no: PartitionNo) {
-        self.early.forget_table(table);
+        self.copy.early.forget_table(table);
         if let PartitionStage::Committed { loaded, .. } = self.units[no].stage {
             let totals = &mut self.totals[table.0 as usize];
             totals.committed -= 1;

@@ -37,11 +37,11 @@ impl Job {
 
     /// Returns whether nothing would show that a new target server lacks finished rewrites.
     pub(crate) fn has_unverifiable_rewrites(&self) -> bool {
-        self.snapshot.has_rewritten && !self.is_verifiable()
+        self.copy.snapshot.has_rewritten && !self.is_verifiable()
     }
 
     pub(crate) fn has_rewrites(&self, table: TableNo) -> bool {
-        self.snapshot.rewrites.contains_key(&table)
+        self.copy.snapshot.rewrites.contains_key(&table)
     }
 
     /// Records a partition's digest in the new snapshot. An interrupted rewrite may have changed the
@@ -53,7 +53,7 @@ impl Job {
         found: Digest,
         differs: bool,
     ) {
-        let known = self.snapshot.rewrites.get(&table);
+        let known = self.copy.snapshot.rewrites.get(&table);
         // A digest that leaves a column out does not show that a partition is unchanged.
         let is_blind = self
             .plan
@@ -70,7 +70,8 @@ impl Job {
             // Without its key, every batch would scan the table.
             self.units.add_task(TaskKind::Key { table });
         }
-        self.snapshot
+        self.copy
+            .snapshot
             .rewrites
             .entry(table)
             .or_default()
@@ -106,7 +107,7 @@ impl Job {
     }
 
     pub(super) fn add_rewrite_tasks(&mut self) {
-        let mut rewrites = std::mem::take(&mut self.snapshot.rewrites);
+        let mut rewrites = std::mem::take(&mut self.copy.snapshot.rewrites);
         rewrites.retain(|table, partitions| {
             partitions.retain(|no, _| self.committed_transaction(*no).is_some());
             // The replay learns of the new snapshot only from a partition that is copied in it.
@@ -115,9 +116,9 @@ impl Job {
             // A table that was suspended meanwhile keeps its task, which then only fences.
             (!partitions.is_empty() && !is_final) || !self.rewrites_in_place(*table)
         });
-        self.snapshot.rewrites = rewrites;
+        self.copy.snapshot.rewrites = rewrites;
         let mut heads = BTreeSet::new();
-        for (table, partitions) in &self.snapshot.rewrites {
+        for (table, partitions) in &self.copy.snapshot.rewrites {
             if self.is_rewritten_at_once(*table) {
                 heads.insert(self.units.planned_of(*table).0);
             } else {
@@ -135,7 +136,10 @@ impl Job {
         if !self.is_rewritten_at_once(table) {
             return Some(vec![self.partition_spec(head)?]);
         }
-        let (changed, key) = (self.snapshot.rewrites.get(&table)?, target_key(plan, table));
+        let (changed, key) = (
+            self.copy.snapshot.rewrites.get(&table)?,
+            target_key(plan, table),
+        );
         self.copied_partitions(table)
             .filter(|no| key.is_none() || changed.contains_key(no))
             .map(|no| self.partition_spec(no))
@@ -151,7 +155,7 @@ impl Job {
             for range in ranges.by_ref().take(spec.ranges.len().max(1)) {
                 digest += *range;
             }
-            let partitions = self.snapshot.rewrites.entry(spec.table).or_default();
+            let partitions = self.copy.snapshot.rewrites.entry(spec.table).or_default();
             partitions.insert(spec.partition, digest);
         }
     }
@@ -176,9 +180,9 @@ impl Job {
 
     /// Gives the rewritten partitions their new digests, against which the target is verified.
     pub(super) fn finish_rewrites(&mut self) {
-        self.snapshot.has_rewritten |= !self.snapshot.rewrites.is_empty();
-        for (table, partitions) in std::mem::take(&mut self.snapshot.rewrites) {
-            self.early.forget_table(table);
+        self.copy.snapshot.has_rewritten |= !self.copy.snapshot.rewrites.is_empty();
+        for (table, partitions) in std::mem::take(&mut self.copy.snapshot.rewrites) {
+            self.copy.early.forget_table(table);
             for (no, digest) in partitions {
                 let mut stage = self.units[no].stage.clone();
                 match &mut stage {

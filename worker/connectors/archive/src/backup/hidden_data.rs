@@ -23,7 +23,7 @@ pub async fn ensure_hidden(
     secrets: &Secrets,
 ) -> Result<()> {
     // An incremental backup leaves a new or altered table to the job that copies it.
-    if !spec.target.is_archive() || !spec.purpose.is_migration() || spec.since().is_some() {
+    if !spec.target.is_archive() || !spec.moves_rows() || spec.since().is_some() {
         return Ok(());
     }
     let effective = spec.inherit(inherited);

@@ -105,7 +105,7 @@ impl OpenBackup {
             }
             item
         }));
-        if spec.purpose.is_migration() {
+        if spec.moves_rows() {
             self.list_access_rules(spec, notes);
             self.list_unknown_sequences(spec, objects, notes);
             self.list_older_tables(spec, notes);

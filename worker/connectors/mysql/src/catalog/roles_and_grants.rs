@@ -123,7 +123,7 @@ pub(crate) async fn read_rules(
         .filter(|rule| is_server && rule.kind == AccessKind::Attribute);
     grantees.extend(holders.map(|rule| rule.account.clone()));
     // A failback leaves out the accounts of the target's unrelated databases.
-    if is_server && spec.is_none_or(|spec| spec.reverse.is_none()) {
+    if is_server && spec.is_none_or(|spec| !spec.is_reverse()) {
         let ordinary = accounts
             .iter()
             .filter(|(name, account)| !account.is_admin && **name != own);

@@ -185,7 +185,7 @@ pub(crate) async fn reject_conflicting_objects(
     database: &str,
     work: &DdlRequest,
 ) -> Result<()> {
-    if work.spec.reload.is_some() {
+    if work.spec.is_reload() {
         return Ok(());
     }
     reject_kind_conflicts(&list_name_conflicts(session, database, &work.objects).await?)?;
@@ -257,7 +257,7 @@ fn object_statements(
     };
     Ok(Some(match Engine::Mysql.dialect().change(found, object) {
         // A reload keeps the object from the initial copy, even if the source has changed it.
-        _ if work.spec.reload.is_some() || work.spec.leaves_alone(object) => Vec::new(),
+        _ if work.spec.is_reload() || work.spec.leaves_alone(object) => Vec::new(),
         _ if recreate => [&object.undo[..], &object.statements[..]].concat(),
         // Only state such as a sequence value remains to be set.
         _ if is_same_definition(found, object) => {

@@ -76,13 +76,13 @@ pub(crate) async fn run_ddl_task(host: &MysqlHost, work: DdlRequest) -> Result<(
             }
             indexes_and_keys::create_indexes(&mut ddl, database, &schemas).await?;
         }
-        TaskKind::ForeignKeys { .. } if work.spec.reload.is_some() => {
+        TaskKind::ForeignKeys { .. } if work.spec.is_reload() => {
             register_session(&mut ddl, host, &work).await?;
             indexes_and_keys::create_compatible_foreign_keys(&mut ddl, database, &tables).await?;
         }
         TaskKind::ForeignKeys { .. } => {
             register_session(&mut ddl, host, &work).await?;
-            let is_original = work.spec.reverse.is_some();
+            let is_original = work.spec.is_reverse();
             indexes_and_keys::create_foreign_keys(&mut ddl, database, &tables, is_original).await?;
         }
         TaskKind::Analyze { .. } => {
@@ -191,7 +191,7 @@ async fn create_all(
     }
     // The staging database of a reload is dropped later, so its tables must use the sequences in
     // the permanent database.
-    let objects_db = work.spec.reload.as_ref().map_or(objects_db, |_| database);
+    let objects_db = work.spec.reload().map_or(objects_db, |_| database);
     create_objects::create_objects(ddl, objects_db, work, ObjectStage::BeforeTables).await?;
     ddl.run_ddl_together(&sql_builder::sequence_statements(&work.tables))
         .await?;

@@ -4,7 +4,6 @@ use common::base::error_code::Code;
 use common::cdc::FollowMode;
 use common::plan::preflight_result::{Check, CheckOutcome, CheckScope};
 use common::schema::SchemaObject;
-use common::spec::job::JobPurpose;
 use connector_base::shared::preflight::check_result_builders::check_not_run;
 use connector_base::{CheckRequest, Probed, Result, Role};
 
@@ -88,7 +87,7 @@ impl MysqlCheckContext<'_> {
 
     /// Returns whether the job uses CDC when the source supports it.
     pub(crate) fn wants_cdc(&self) -> bool {
-        let migrates = matches!(self.request.spec.purpose, JobPurpose::Migrate);
+        let migrates = self.request.spec.moves_rows();
         migrates && self.request.spec.follow != FollowMode::Off
     }
 

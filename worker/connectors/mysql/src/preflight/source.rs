@@ -38,7 +38,7 @@ pub(crate) async fn run_source_checks(ctx: &mut MysqlCheckContext<'_>) -> Vec<Ch
 
 /// Fails if a new job names a database that the account cannot find.
 async fn check_selection(ctx: &mut MysqlCheckContext<'_>) -> Result<Option<Check>> {
-    let is_new = ctx.request.spec.reload.is_none() && ctx.request.spec.reverse.is_none();
+    let is_new = !ctx.request.spec.has_parent();
     let Some(mut missing) = ctx
         .host
         .selection

@@ -5,7 +5,7 @@ use common::base::error_code::Code;
 use common::plan::preflight_result::Check;
 use common::schema::inventory::{Consequence, Item, Reason};
 use common::schema::{Engine, TableSchema};
-use common::spec::job::{FollowMode, JobPurpose};
+use common::spec::job::FollowMode;
 use connector_base::shared::preflight::check_result_builders::format_name_list;
 use connector_base::{Result, Role};
 
@@ -52,7 +52,7 @@ pub(super) async fn check_time_zone(ctx: &mut MysqlCheckContext<'_>) -> Result<C
     if names.is_empty() || column_text(&ctx.query_row(IS_UTC_QUERY).await?, 0) == "1" {
         return Ok(ctx.passed("time-zone", found));
     }
-    let is_repair = matches!(request.spec.purpose, JobPurpose::Repair(_)) && request.writes();
+    let is_repair = request.spec.repair().is_some() && request.writes();
     if is_repair && request.role == Role::Target {
         return Ok(refuse_repair(ctx, &names));
     }

@@ -22,11 +22,7 @@ pub(crate) fn warning(side: CheckScope) -> Check {
 /// Predicts the warning before the job starts.
 pub(super) fn predict(request: &CheckRequest, side: CheckScope) -> Option<Check> {
     let spec = &request.spec;
-    if spec.follow != FollowMode::Live
-        || spec.reverse.is_some()
-        || spec.reload.is_some()
-        || spec.target.is_archive()
-    {
+    if spec.follow != FollowMode::Live || spec.has_parent() || spec.target.is_archive() {
         return None;
     }
     let cascades_into_job = |key: &ForeignKey| {

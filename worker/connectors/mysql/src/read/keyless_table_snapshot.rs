@@ -76,7 +76,7 @@ pub(crate) async fn check_shared_tables(
     tables: &[TableSchema],
     spec: &JobSpec,
 ) -> Result<Option<Failure>> {
-    if session.info.mariadb || !spec.shares_tables() || !spec.purpose.is_migration() {
+    if session.info.mariadb || !spec.shares_tables() || !spec.moves_rows() {
         return Ok(None);
     }
     let shared = tables

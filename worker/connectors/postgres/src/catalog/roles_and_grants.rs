@@ -142,7 +142,7 @@ pub(crate) async fn read_job_rules(
 ) -> Result<Vec<AccessRule>> {
     let scope = if spec.target.is_archive() {
         RoleScope::Backup
-    } else if spec.moves_server() && spec.grants && spec.reverse.is_none() {
+    } else if spec.moves_server() && spec.grants && !spec.is_reverse() {
         RoleScope::Member
     } else {
         RoleScope::Source

@@ -44,8 +44,7 @@ impl UnreadableSequence {
     /// that their defaults use.
     pub(crate) fn is_needed(&self, tables: &BTreeSet<u32>, spec: &JobSpec) -> bool {
         let same_engine = spec.target.engine() == Some(Engine::Postgres);
-        let is_whole =
-            spec.include.is_empty() || (spec.purpose.is_migration() && !spec.shares_tables());
+        let is_whole = spec.include.is_empty() || (spec.moves_rows() && !spec.shares_tables());
         let neighbours = self.neighbours.iter().filter(|_| same_engine && is_whole);
         let mut related = self.owner.iter().chain(&self.askers).chain(neighbours);
         related.any(|table| tables.contains(table))

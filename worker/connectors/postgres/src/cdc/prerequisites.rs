@@ -50,7 +50,7 @@ impl CaptureOptions<'_> {
             defers_tables: spec.may_defer_tables(),
             publication: spec.publication.as_deref(),
             suggests_publication: spec.publication.is_none()
-                && spec.reload.is_none()
+                && !spec.is_reload()
                 && spec.chain.is_none()
                 && !spec.has_rows()
                 && !spec.target.is_archive(),

@@ -47,7 +47,7 @@ pub(crate) async fn create_tables_and_dependencies<'a>(
 ) -> Result<()> {
     let mut existing =
         existing_objects_for_job(&mut ddl.session, &work.spec, &work.objects).await?;
-    if work.spec.reload.is_some() {
+    if work.spec.is_reload() {
         sync_enum_values(ddl, work, &mut existing, true).await?;
         accept_changed_objects(ddl, work, &mut existing).await?;
     } else if work.spec.adopt {
@@ -65,7 +65,7 @@ pub(crate) async fn create_tables_and_dependencies<'a>(
     let has_later = objects_in_stage(work, ObjectStage::AfterData)
         .next()
         .is_some()
-        || work.spec.reload.is_some();
+        || work.spec.is_reload();
     for (item, error) in left {
         match item {
             // A routine may depend on a view, which is created after the copy.
@@ -84,7 +84,7 @@ pub(crate) async fn create_tables_and_dependencies<'a>(
             create_object(ddl, object, TargetObjectState::Absent).await?;
         }
     }
-    if work.spec.reload.is_some() {
+    if work.spec.is_reload() {
         for copy in &work.tables {
             add_bounds_constraint(ddl, copy).await;
         }
@@ -156,13 +156,13 @@ pub(crate) async fn ensure_no_conflicts(
     if !spec.grants {
         ensure_policy_roles_exist(session, objects).await?;
     }
-    if spec.reload.is_none() {
+    if !spec.is_reload() {
         reject_kind_conflicts(&find_name_conflicts(session, objects).await?)?;
     }
     let existing = existing_objects_for_job(session, spec, objects).await?;
     // In a reload or adoption, enum types may have gained values since they were created.
     let needs_check = |object: &&SchemaObject| {
-        (spec.reload.is_none() && !(spec.adopt && object.kind == "type"))
+        !(spec.is_reload() || (spec.adopt && object.kind == "type"))
             || object.stage == ObjectStage::AfterData
     };
     for object in objects.iter().filter(needs_check) {

@@ -81,7 +81,7 @@ pub(crate) async fn open_session(host: &PgEndpoint, work: &DdlRequest) -> Result
         .await?;
     // The target's own event triggers apply to the initial copy, as they would to a restored dump.
     let is_initial = work.spec.makes_tables()
-        && work.spec.reload.is_none()
+        && !work.spec.is_reload()
         && work.spec.include.is_empty()
         && work
             .objects
@@ -272,7 +272,7 @@ async fn run_create_task(ddl: &mut DdlSession, work: &mut DdlRequest) -> Result<
     let schemas = schema_order::early_schemas(&work.tables, &mut work.objects, &ddl.schema);
     let work = &*work;
     // Other plans have either translated indexes, or those that the target already has.
-    if ddl.same_engine && work.spec.purpose.is_migration() {
+    if ddl.same_engine && work.spec.moves_rows() {
         ensure_indexes_supported(ddl, &work.tables)?;
     }
     create_objects::ensure_no_conflicts(&mut ddl.session, &work.spec, &work.objects).await?;

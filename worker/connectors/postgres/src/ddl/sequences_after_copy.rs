@@ -99,7 +99,7 @@ pub(crate) async fn with_safe_sequence_values(
 /// sides.
 fn shared_tables(work: &DdlRequest) -> BTreeSet<u32> {
     let spec = &work.spec;
-    let is_live = spec.follow == FollowMode::Live && spec.reload.is_none();
+    let is_live = spec.follow == FollowMode::Live && !spec.is_reload();
     let shared = (0u32..)
         .zip(&work.tables)
         .filter(|(_, plan)| is_live && (spec.shares_tables() || plan.has_filter()));

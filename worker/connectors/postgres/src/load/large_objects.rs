@@ -213,7 +213,7 @@ impl LargeObjectWriter for PgLargeObjectWriter {
                     // This fails if another session has taken the OID since it was listed.
                     statements.push(format!("SELECT pg_catalog.lo_create({number})"));
                     // After a failback, the application must be able to read what it has written.
-                    if spec.grants || spec.reverse.is_some() {
+                    if spec.grants || spec.is_reverse() {
                         statements.extend(self.access_statements(object));
                     }
                 }

@@ -8,7 +8,6 @@ use common::base::limits;
 use common::cdc::FollowMode;
 use common::plan::preflight_result::{Check, CheckOutcome, CheckScope};
 use common::schema::TableSchema;
-use common::spec::job::JobPurpose;
 use connector_base::shared::preflight::check_result_builders::check_not_run;
 use connector_base::{CheckRequest, Result, Role};
 
@@ -105,11 +104,11 @@ impl PostgresChecker<'_> {
     }
 
     pub(crate) fn wal_requirement(&self) -> WalRequirement {
-        match (&self.request.spec.purpose, self.request.spec.follow) {
-            (JobPurpose::Verify(_) | JobPurpose::Repair(_) | JobPurpose::Assess, _)
-            | (_, FollowMode::Off) => WalRequirement::Unused,
-            (_, FollowMode::Auto) => WalRequirement::Optional,
-            (_, FollowMode::PointInTime | FollowMode::Live) => WalRequirement::Required,
+        match self.request.spec.follow {
+            _ if !self.request.spec.moves_rows() => WalRequirement::Unused,
+            FollowMode::Off => WalRequirement::Unused,
+            FollowMode::Auto => WalRequirement::Optional,
+            FollowMode::PointInTime | FollowMode::Live => WalRequirement::Required,
         }
     }
 

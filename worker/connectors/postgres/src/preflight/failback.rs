@@ -14,10 +14,8 @@ pub(crate) async fn predict_refusal(checker: &mut PostgresChecker<'_>) -> Option
     let request = checker.request;
     let spec = &request.spec;
     let may_reverse = spec.follow == FollowMode::Live
-        && spec.purpose.is_migration()
+        && spec.is_users_copy()
         && spec.cutover.reverse
-        && spec.reverse.is_none()
-        && spec.reload.is_none()
         && spec.publication.is_none();
     let has_triggers = request
         .tables

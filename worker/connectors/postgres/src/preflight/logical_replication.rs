@@ -386,7 +386,7 @@ async fn check_unlogged_tables(checker: &mut PostgresChecker<'_>) -> Result<Chec
 async fn check_replica_identities(checker: &mut PostgresChecker<'_>) -> Result<Check> {
     let name = "keyless-tables";
     let spec = &checker.request.spec;
-    let (sets_identity, is_reverse) = (spec.set_replica_identity, spec.reverse.is_some());
+    let (sets_identity, is_reverse) = (spec.set_replica_identity, spec.is_reverse());
     let tables = &checker.request.tables;
     let mut found = Vec::new();
     let mut fixes = Vec::new();

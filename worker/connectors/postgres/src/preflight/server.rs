@@ -103,7 +103,7 @@ async fn check_damaged_pages(checker: &mut PostgresChecker<'_>) -> Result<Option
 fn check_definition_encoding(checker: &PostgresChecker<'_>) -> Option<Check> {
     let is_damaged = |text: &String| text.contains(char::REPLACEMENT_CHARACTER);
     let mut names = Vec::new();
-    if checker.request.spec.purpose.is_migration() && checker.request.spec.makes_tables() {
+    if checker.request.spec.moves_rows() && checker.request.spec.makes_tables() {
         let tables = checker.request.tables.iter();
         let tables =
             tables.filter(|table| serde_json::to_string(table).is_ok_and(|all| is_damaged(&all)));

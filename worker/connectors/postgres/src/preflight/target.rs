@@ -195,7 +195,7 @@ async fn check_counters_and_row_security(
     list: &str,
 ) -> Result<Option<Check>> {
     let (request, spec) = (checker.request, &checker.request.spec);
-    let is_repair = !spec.purpose.is_migration() && !spec.has_filters();
+    let is_repair = !spec.moves_rows() && !spec.has_filters();
     if !request.fills() || !(is_repair || spec.loads_live_database()) {
         return Ok(None);
     }
@@ -241,10 +241,7 @@ async fn check_counters_and_row_security(
 async fn check_dependents(checker: &mut PostgresChecker<'_>) -> Result<Option<Check>> {
     let (name, request) = ("dependents", checker.request);
     let spec = &request.spec;
-    let Some(list) = checker
-        .table_names_array()
-        .filter(|_| spec.purpose.is_migration())
-    else {
+    let Some(list) = checker.table_names_array().filter(|_| spec.moves_rows()) else {
         return Ok(None);
     };
     let tables =
@@ -292,7 +289,7 @@ async fn check_original_parents(
     renames.extend(naming::default_schema_rename(spec));
     let mut vacated = Vec::from_iter(renames.iter().map(|(from, _)| from.clone()));
     vacated.retain(|schema| renames.iter().all(|(_, to)| to != schema));
-    if vacated.is_empty() || !spec.is_destructive() || spec.reload.is_some() {
+    if vacated.is_empty() || !spec.is_destructive() || spec.is_reload() {
         return Ok(None);
     }
     let sql = format!(
@@ -335,23 +332,21 @@ fn required_access(
         (JobPurpose::Verify(_) | JobPurpose::Assess, _) => Some((read, "read", "SELECT")),
         (JobPurpose::Repair(_), _) if !checker.request.writes() => Some((read, "read", "SELECT")),
         (JobPurpose::Repair(_), _) => Some((change, "repair", change_privileges)),
-        (JobPurpose::Migrate, TargetMode::RequireEmpty) => None,
-        (JobPurpose::Migrate, TargetMode::Append) if follows => {
-            Some((change, "replicate into", change_privileges))
-        }
-        (JobPurpose::Migrate, TargetMode::Append) => Some((
+        (_, TargetMode::RequireEmpty) => None,
+        (_, TargetMode::Append) if follows => Some((change, "replicate into", change_privileges)),
+        (_, TargetMode::Append) => Some((
             "has_table_privilege(c.oid, 'INSERT') AND has_table_privilege(c.oid, 'SELECT')",
             "insert into",
             "INSERT, SELECT",
         )),
-        (JobPurpose::Migrate, TargetMode::Truncate) => Some((
+        (_, TargetMode::Truncate) => Some((
             "pg_has_role(c.relowner, 'USAGE') OR (has_table_privilege(c.oid, 'TRUNCATE') AND \
              has_table_privilege(c.oid, 'INSERT'))",
             "truncate and load",
             "",
         )),
         // The owner of a schema can drop the tables in it.
-        (JobPurpose::Migrate, TargetMode::Recreate) => Some((
+        (_, TargetMode::Recreate) => Some((
             "pg_has_role(c.relowner, 'USAGE') OR EXISTS (SELECT FROM pg_catalog.pg_namespace n \
              WHERE n.oid = c.relnamespace AND pg_has_role(n.nspowner, 'USAGE'))",
             "drop",

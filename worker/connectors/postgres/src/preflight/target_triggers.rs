@@ -106,7 +106,7 @@ pub(crate) async fn check_replication_role(checker: &mut PostgresChecker<'_>) ->
 /// or, with CDC, all from and to them.
 async fn find_acting_keys(checker: &mut PostgresChecker<'_>) -> Result<Option<FiringTriggers>> {
     let spec = &checker.request.spec;
-    let applies = spec.purpose.is_migration() && !spec.makes_tables() && spec.reload.is_none();
+    let applies = spec.moves_rows() && !spec.makes_tables() && !spec.is_reload();
     let Some(list) = checker.table_names_array().filter(|_| applies) else {
         return Ok(None);
     };
@@ -140,7 +140,7 @@ pub(super) async fn check_triggers(checker: &mut PostgresChecker<'_>) -> Result<
     // during the copy.
     let with_deferrable = "g.tgenabled = 'O' AND NOT g.tgisinternal AND EXISTS (SELECT FROM pg_constraint k \
                   WHERE k.conrelid = g.tgrelid AND k.condeferrable AND k.contype IN ('p', 'u', 'x'))";
-    let copies = checker.request.spec.purpose.is_migration() && !checker.request.spec.has_rows();
+    let copies = checker.request.spec.moves_rows() && !checker.request.spec.has_rows();
     let row_triggers = match (checker.request.replaces(), copies) {
         (true, _) => None,
         (false, true) => {

@@ -139,7 +139,7 @@ pub(crate) async fn check_object_conflicts(
     objects: &[SchemaObject],
 ) -> Result<()> {
     let existing = read_catalog_entries(session).await?;
-    if spec.reload.is_none() {
+    if !spec.is_reload() {
         let found: Vec<_> = objects
             .iter()
             .filter_map(|object| name_conflict(object, &existing))

@@ -116,7 +116,7 @@ impl SqliteCheckContext<'_> {
 
     fn uses_cdc(&self) -> bool {
         let follow = self.request.spec.follow;
-        self.request.spec.purpose.is_migration()
+        self.request.spec.moves_rows()
             && matches!(follow, FollowMode::PointInTime | FollowMode::Live)
     }
 

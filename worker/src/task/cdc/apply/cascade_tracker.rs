@@ -51,7 +51,7 @@ pub(crate) async fn unlogged_cascades(ctx: &TaskContext, tables: &[TablePlan]) -
     {
         // Reloads and reverse replication are planned without the check `filtered-cascades`.
         let spec = &ctx.job.spec;
-        let is_applied = spec.purpose.is_migration() && !spec.target.is_archive();
+        let is_applied = spec.moves_rows() && !spec.target.is_archive();
         if is_applied && child.has_filter() && plan.scope(spec, child).target.is_unknown() {
             let name = child.source.full_name();
             let what = format!(

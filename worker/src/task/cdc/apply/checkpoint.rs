@@ -84,7 +84,7 @@ impl Checkpointer {
             clock = Some(sample);
         }
         // A reload's table swap runs in a task of the main job, whose table numbers differ.
-        let meter = match spec.reload {
+        let meter = match spec.reload() {
             Some(_) => Arc::default(),
             None => Arc::clone(&ctx.meter),
         };
@@ -203,7 +203,7 @@ impl Checkpointer {
             after: self.committed.position.clone(),
             identity: identity.to_owned(),
             since,
-            choice: spec.reload.is_none().then(|| spec.clone()),
+            choice: (!spec.is_reload()).then(|| spec.clone()),
             strangers: match spec.since() {
                 // An incremental backup needs the statements that created the new tables.
                 Some(_) => Default::default(),

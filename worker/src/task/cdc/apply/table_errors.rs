@@ -32,7 +32,7 @@ pub(crate) fn with_table_context(job: &JobSpec, plan: &TablePlan, mut error: Err
     }
     let table = plan.source.full_name();
     let is_mismatch = error.failure.code == Code::ReplayMismatch;
-    if job.reverse.is_some() && !job.mirrors_schema() && !is_mismatch {
+    if job.is_reverse() && !job.mirrors_schema() && !is_mismatch {
         error.failure.table = Some(table);
         return error;
     }

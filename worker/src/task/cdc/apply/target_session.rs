@@ -251,7 +251,7 @@ pub(crate) async fn start_write_detection(
 ) -> Option<String> {
     let spec = &ctx.job.spec;
     let is_live = ctx.plan().is_ok_and(|plan| plan.follow == FollowMode::Live);
-    if !strict || !is_live || spec.reverse.is_some() || spec.reload.is_some() {
+    if !strict || !is_live || spec.has_parent() {
         return None;
     }
     let stored = checkpoints

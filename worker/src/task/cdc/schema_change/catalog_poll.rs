@@ -78,7 +78,7 @@ impl CdcTask<'_> {
     /// Returns whether the job must pick up new source tables. A reload has a fixed table list.
     fn accepts_new_tables(&self) -> bool {
         let spec = &self.ctx.job.spec;
-        spec.reload.is_none() && !spec.has_fixed_tables()
+        !spec.is_reload() && !spec.has_fixed_tables()
     }
 
     /// Polls the catalog between two batches, unless that would hold up all tables until the source has
@@ -140,7 +140,7 @@ impl CdcTask<'_> {
         };
         let reused = Box::pin(retained_tables::find_changed(ctx, &seen.tables, cuts_over)).await?;
         let mut interval = *crate::timers::SCHEMA_POLL;
-        if ctx.job.spec.reverse.is_some() {
+        if ctx.job.spec.is_reverse() {
             interval = interval.min(REVERSE_POLL_MIN.max(started.elapsed() * POLL_DURATION_FACTOR));
         }
         self.next_schema_poll = Some(Instant::now() + interval);

@@ -46,7 +46,7 @@ impl CdcTask<'_> {
         buffer: &mut ApplyBuffer<'_>,
         drift: &SchemaChangeEvent,
     ) -> Result<()> {
-        if self.ctx.job.spec.reload.is_some() {
+        if self.ctx.job.spec.is_reload() {
             return Err(drift_error(self.ctx, drift, "the table was being reloaded"));
         }
         if Box::pin(self.record_backup_change(buffer, drift)).await? {

@@ -131,7 +131,7 @@ impl CdcTask<'_> {
     }
 
     pub(super) fn side_names(&self) -> (&'static str, &'static str) {
-        match self.ctx.job.spec.reverse {
+        match self.ctx.job.spec.reverse() {
             Some(_) => ("the active side", "the inactive side"),
             None => ("the source", "the target"),
         }

@@ -104,7 +104,7 @@ pub(crate) fn ensure_hidden(
     read: &[&TableSchema],
     presence: impl Fn(TableNo) -> Option<Presence>,
 ) -> Result<()> {
-    if read.is_empty() || spec.reverse.is_some() {
+    if read.is_empty() || spec.is_reverse() {
         return Ok(());
     }
     let group = spec.shard_member().ok().flatten();

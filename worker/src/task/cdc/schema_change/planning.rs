@@ -213,7 +213,7 @@ impl<'a> Planner<'a> {
     /// Fails if altering a table to the `mapped` plan could reveal hidden data: in a new column that no
     /// rule names, or in the rows that were copied before the table inherited a rule.
     fn ensure_hidden_in_place(&self, no: TableNo, mapped: &TablePlan) -> Result<()> {
-        if self.spec.reverse.is_some() {
+        if self.spec.is_reverse() {
             return Ok(());
         }
         let (before, origins) = (&self.plans[no.0 as usize], &self.trace.changed[&no].origins);

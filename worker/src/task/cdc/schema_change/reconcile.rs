@@ -43,7 +43,7 @@ pub(crate) enum Progress {
 impl CdcTask<'_> {
     pub(super) fn applies_drift(&self) -> bool {
         let spec = &self.ctx.job.spec;
-        spec.drift == DriftMode::Apply && spec.reload.is_none() && !spec.target.is_archive()
+        spec.drift == DriftMode::Apply && !spec.is_reload() && !spec.target.is_archive()
     }
 
     /// Brings the target's tables up to the source's current definitions, as far as the job allows.

@@ -251,7 +251,7 @@ impl SpoolWriter {
             if place != previous {
                 (previous, traces_left) = (place, TRACES_MAX);
             }
-            let may_continue = ctx.job.spec.reload.is_none();
+            let may_continue = !ctx.job.spec.is_reload();
             let mut spooled = None;
             if may_continue && traces_left > 0 {
                 spooled = Box::pin(schema.trace(ctx, source.change_log()?, &self.head.end)).await?;

@@ -21,8 +21,7 @@ pub(crate) async fn find_unplanned_keys(
     let plan = super::reload_plan(reload)?;
     let staged = reload
         .spec
-        .reload
-        .as_ref()
+        .reload()
         .map(|reload| connector::staging_plan(plan, reload));
     let planned = followed
         .iter()

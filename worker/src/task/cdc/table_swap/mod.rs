@@ -297,7 +297,7 @@ async fn build_swaps(
             "the reload job has no staging table for a table to be swapped",
         )
     };
-    let reload = job.spec.reload.as_ref().ok_or_else(missing)?;
+    let reload = job.spec.reload().ok_or_else(missing)?;
     let staged = connector::staging_plan(reload_plan(job)?, reload);
     let recreated = Box::pin(mirror_objects::mirrored_views(ctx)).await?;
 

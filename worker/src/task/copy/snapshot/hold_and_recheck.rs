@@ -131,7 +131,7 @@ async fn has_planned_schema(ctx: &TaskContext) -> Result<bool> {
     if schema_drift::is_as_planned(ctx, &seen)? {
         return Ok(true);
     }
-    if spec.target.is_archive() && spec.purpose.is_migration() {
+    if spec.target.is_archive() && spec.moves_rows() {
         require_constraints(plan.source.engine, &plan.tables, &seen.tables)?;
     }
     Ok(schema_check::replan(ctx, seen).is_ok_and(|(now, _)| {

@@ -35,7 +35,7 @@ pub(crate) async fn run(
         target.0,
         spec,
         source.1,
-        spec.purpose.is_migration() && !spec.target.is_assumed_empty(),
+        spec.moves_rows() && !spec.target.is_assumed_empty(),
     )
     .await?;
     for table in source
@@ -62,11 +62,7 @@ pub(crate) async fn list_tables(
     tries_merges: bool,
 ) -> Result<Vec<Item>> {
     let mut items = Vec::new();
-    if !has_tables(objects)
-        || spec.reverse.is_some()
-        || spec.reload.is_some()
-        || spec.from.is_some()
-    {
+    if !has_tables(objects) || spec.has_parent() || spec.from.is_some() {
         return Ok(items);
     }
     let mut reader = open_reader(source, Role::Source).await?;

@@ -139,10 +139,7 @@ fn planned(plan: &Plan) -> BTreeSet<&str> {
 /// The original job merges in both directions.
 fn merges_rows(ctx: &TaskContext) -> bool {
     let spec = &ctx.job.spec;
-    spec.purpose.is_migration()
-        && spec.reverse.is_none()
-        && spec.reload.is_none()
-        && spec.creates_objects()
+    spec.is_users_copy() && spec.creates_objects()
 }
 
 async fn open_reader(connector: &dyn Connector, role: Role) -> Result<Box<dyn ExtensionReader>> {

@@ -50,7 +50,7 @@ pub(super) async fn recheck_rows(
 ) -> Result<MismatchList> {
     let following = match &range.ctx.job.spec.purpose {
         JobPurpose::Verify(options) => options.following.as_ref(),
-        _ => range.ctx.job.spec.streaming_job.as_ref(),
+        _ => range.ctx.job.spec.streaming_job(),
     };
     let mut recheck = Recheck::new(mismatches, following.is_some()).await?;
     recheck.lookup = lookup;

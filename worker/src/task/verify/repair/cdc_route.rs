@@ -4,7 +4,7 @@
 use common::base::error_code::{Code, Failure};
 use common::cdc::FollowMode;
 use common::engine::server_url::names_same_database;
-use common::spec::job::{Endpoint, JobPurpose};
+use common::spec::job::Endpoint;
 use connector_base::api::change_stream_and_applier::{ROUTE_LANE, StoredCheckpoints};
 use connector_base::{Error, Result};
 
@@ -19,8 +19,7 @@ pub(crate) fn missing_record(
     stored: &StoredCheckpoints,
 ) -> Option<(u32, String)> {
     let spec = &ctx.job.spec;
-    let is_live =
-        spec.follow == FollowMode::Live && spec.reload.is_none() && !spec.target.is_archive();
+    let is_live = spec.follow == FollowMode::Live && !spec.is_reload() && !spec.target.is_archive();
     let route: Route = [&spec.name, &spec.source.url, &spec.target.url].map(String::clone);
     let text = serde_json::to_string(&route).ok()?;
     (is_live && stored.lanes.get(&ROUTE_LANE) != Some(&text)).then_some((ROUTE_LANE, text))
@@ -29,12 +28,14 @@ pub(crate) fn missing_record(
 /// Fails a repair if a job that its client has not found replicates the same databases.
 pub(crate) async fn ensure_no_unknown_job(ctx: &TaskContext) -> Result<()> {
     let spec = &ctx.job.spec;
-    let writes = matches!(&spec.purpose, JobPurpose::Repair(repair) if !repair.dry_run);
-    if !writes || spec.knows_cdc_job || spec.overwrite_active_target {
+    let Some(repair) = spec.repair() else {
+        return Ok(());
+    };
+    if repair.dry_run || repair.knows_cdc_job || spec.overwrite_active_target {
         return Ok(());
     }
     // A host has many names, but shards that are merged may differ only in their hosts.
-    let may_merge = spec.has_filters() || !spec.shared_tables.is_empty();
+    let may_merge = spec.has_filters() || !repair.shared_tables.is_empty();
     let is_same = |[_, source, target]: &Route| {
         names_same_database(source, &spec.source.url)
             && names_same_database(target, &spec.target.url)

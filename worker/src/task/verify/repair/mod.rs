@@ -18,7 +18,6 @@ mod unmatched_rows;
 use common::base::error_code::Code;
 use common::base::id::TableNo;
 use common::protocol::task::TaskResult;
-use common::spec::job::JobPurpose;
 use common::verify::{DifferenceCounts, RepairResult, TableRange};
 use connector_base::{Error, Result};
 
@@ -33,7 +32,7 @@ pub(crate) async fn run(
     number: u32,
     spec: Option<Box<TableRange>>,
 ) -> Result<TaskResult> {
-    let JobPurpose::Repair(options) = &ctx.job.spec.purpose else {
+    let Some(options) = ctx.job.spec.repair() else {
         return Box::pin(snapshot_part::run(ctx, number, spec)).await;
     };
     let Some(spec) = spec else {

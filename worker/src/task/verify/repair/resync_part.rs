@@ -53,7 +53,7 @@ pub(crate) async fn run(ctx: &TaskContext, part: ResyncPart) -> Result<TaskResul
     };
     let mut range = RangeReader::new(ctx, table, columns, ranges, None)?;
     range.pinned = Box::pin(needs_snapshot(&range, &part)).await?;
-    if ctx.job.spec.reverse.is_some() && range.table.has_incomparable_column() {
+    if ctx.job.spec.is_reverse() && range.table.has_incomparable_column() {
         let originals = OriginalValues::take(&mut range.table, &ctx.job.spec, &ctx.plan()?.source);
         range.originals = Some(originals.into());
     }
@@ -72,13 +72,13 @@ pub(crate) async fn run(ctx: &TaskContext, part: ResyncPart) -> Result<TaskResul
 }
 
 fn rewrites_all_rows(range: &RangeReader<'_>) -> bool {
-    range.ctx.job.spec.purpose.is_migration() && range.table.has_incomparable_column()
+    range.ctx.job.spec.moves_rows() && range.table.has_incomparable_column()
 }
 
 /// Returns the columns and bounds of all ranges that a repair job may write in a table; none for the
 /// whole table.
 fn planned_ranges(ctx: &TaskContext, table: &str) -> Result<(RangeKey, Vec<KeyRange>)> {
-    let JobPurpose::Repair(options) = &ctx.job.spec.purpose else {
+    let Some(options) = ctx.job.spec.repair() else {
         return Ok(Default::default());
     };
     let (mut key, mut ranges) = (None, Vec::new());
@@ -223,7 +223,7 @@ async fn prepare_shard_part(range: &RangeReader<'_>, part: &ResyncPart) -> Resul
 }
 
 fn is_only_part(ctx: &TaskContext, part: &ResyncPart) -> bool {
-    let JobPurpose::Repair(options) = &ctx.job.spec.purpose else {
+    let Some(options) = ctx.job.spec.repair() else {
         return false;
     };
     matches!(options.ranges.as_slice(), [only]
@@ -237,7 +237,7 @@ async fn compare(
     only_counts: bool,
 ) -> Result<(Digest, MismatchList, Option<StagedRows>)> {
     // Another tool may be replicating to the target, so a repair job skips rows that are in flight.
-    if !only_counts && !range.ctx.job.spec.purpose.is_migration() {
+    if !only_counts && !range.ctx.job.spec.moves_rows() {
         let (result, found) = Box::pin(compare_range(range)).await?;
         return Ok((result.at_target, found, None));
     }
@@ -253,8 +253,7 @@ async fn compare(
 async fn open_writer<'a>(range: &RangeReader<'a>, part: &ResyncPart) -> Result<RepairWriter<'a>> {
     let ctx = range.ctx;
     let mut writer = RepairWriter::new(range, part.lane);
-    if ctx.job.spec.purpose.is_migration() && !range.pinned && !range.table.change_key().is_empty()
-    {
+    if ctx.job.spec.moves_rows() && !range.pinned && !range.table.change_key().is_empty() {
         let keeps_rows = ctx.job.rewrite_stage == RewriteStage::Approved
             && (!range.scope.target.is_all()
                 || !saved_rows::target_only_columns(range).await?.is_empty());
@@ -338,8 +337,7 @@ pub(super) async fn stale_rows(
     found: &MismatchList,
     selection: &Selection<'_>,
 ) -> Result<MismatchList> {
-    let is_exact =
-        range.table.form == CellForm::Native && range.ctx.job.spec.purpose.is_migration();
+    let is_exact = range.table.form == CellForm::Native && range.ctx.job.spec.moves_rows();
     let select = |mut mismatch: RowMismatch| {
         if mismatch.class == DifferenceKind::Representation && is_exact {
             mismatch.class = DifferenceKind::Different;

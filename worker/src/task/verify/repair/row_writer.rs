@@ -169,7 +169,7 @@ impl<'a> RepairWriter<'a> {
             // under its collation.
             RepairOperation::Insert
                 if self.strict
-                    || (self.keeps_rows && self.ctx.job.spec.reverse.is_some())
+                    || (self.keeps_rows && self.ctx.job.spec.is_reverse())
                     || matches!(self.scope, RowScope::Unknown | RowScope::Evaluated) =>
             {
                 (changes.net.strict, changes.net.inserts) = (true, batch);
@@ -196,9 +196,7 @@ impl<'a> RepairWriter<'a> {
             let fix = "if a row outside the job's scope has this key or unique value, change the \
                  value on the source; then resume the job or repeat the repair";
             error.failure.fixes = vec![fix.to_owned()];
-        } else if error.failure.code == Code::ReplayMismatch
-            && !self.ctx.job.spec.purpose.is_migration()
-        {
+        } else if error.failure.code == Code::ReplayMismatch && !self.ctx.job.spec.moves_rows() {
             let fix = "another target row may have this unique value: verify again, and repair without --only";
             error.failure.fixes = vec![fix.to_owned()];
         }

@@ -100,11 +100,7 @@ pub(super) async fn save_at_failback(
     deleted: &HashSpool,
 ) {
     let job = &range.ctx.job;
-    let is_failback = job
-        .spec
-        .reverse
-        .iter()
-        .any(|reverse| reverse.feeds.is_source())
+    let is_failback = job.spec.fed_side().is_source()
         && job.sync.iter().any(|sync| sync.mode == SyncMode::NoReplay);
     if !is_failback {
         return;

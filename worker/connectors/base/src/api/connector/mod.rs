@@ -14,7 +14,7 @@ use common::cutover::block_scope::BlockScope;
 use common::plan::Plan;
 use common::schema::access_control::{AccessRule, rules_for_job};
 use common::schema::{EndpointFacts, SchemaObject, TableSchema};
-use common::spec::job::{JobPurpose, JobSpec, TargetMode};
+use common::spec::job::{JobSpec, TargetMode};
 
 pub use self::catalog::CatalogReader;
 pub use self::counters::Counters;
@@ -110,30 +110,21 @@ pub struct CheckRequest {
 impl CheckRequest {
     /// Returns whether the job writes to its target.
     pub fn writes(&self) -> bool {
-        match &self.spec.purpose {
-            JobPurpose::Migrate => true,
-            JobPurpose::Verify(_) | JobPurpose::Assess => false,
-            JobPurpose::Repair(options) => !options.dry_run,
-        }
+        !self.spec.only_reads()
     }
 
     /// Returns whether the job writes rows into existing target tables.
     pub fn fills(&self) -> bool {
-        match &self.spec.purpose {
-            JobPurpose::Migrate => {
-                matches!(
-                    self.spec.target_mode,
-                    TargetMode::Append | TargetMode::Truncate
-                )
-            }
-            JobPurpose::Verify(_) | JobPurpose::Assess => false,
-            JobPurpose::Repair(options) => !options.dry_run,
-        }
+        let keeps_tables = matches!(
+            self.spec.target_mode,
+            TargetMode::Append | TargetMode::Truncate
+        );
+        self.writes() && (keeps_tables || !self.spec.moves_rows())
     }
 
     /// Returns whether the job drops and recreates existing target tables, with the objects that
     /// belong to them.
     pub fn replaces(&self) -> bool {
-        self.spec.purpose.is_migration() && self.spec.target_mode == TargetMode::Recreate
+        self.spec.moves_rows() && self.spec.target_mode == TargetMode::Recreate
     }
 }

@@ -140,8 +140,7 @@ impl ServerVersion {
     /// Fails if the server is too old for its `role` in the job. A former source also serves as the
     /// target of reverse replication and repairs.
     pub(crate) fn ensure_supported(self, role: Role, spec: &JobSpec) -> Result<(), Failure> {
-        let is_copy =
-            spec.purpose.is_migration() && spec.reverse.is_none() && spec.reload.is_none();
+        let is_copy = spec.is_users_copy();
         match role {
             Role::Source => self.require(Feature::Source, "as a source"),
             Role::Target if is_copy => self.require(Feature::Target, "as a target"),
