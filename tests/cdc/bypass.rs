@@ -141,11 +141,8 @@ async fn flows_during_a_sync(from: Engine, to: Engine) {
     fixture.complete().await;
 }
 
-/// A reader of the target keeps the `ALTER` from ending.
-async fn flows_during_an_alteration(from: Engine, to: Engine) {
-    let Some(mut fixture) = setup(from, to).short_lease().start_caught_up().await else {
-        return;
-    };
+/// Returns the reader of the target that keeps the `ALTER` from ending.
+async fn start_blocked_alteration(fixture: &CdcFixture) -> DbSession {
     let mut reader = DbSession::open(&fixture.target).await.expect("a session");
     reader.run("BEGIN").await.expect("a transaction");
     reader
@@ -156,7 +153,15 @@ async fn flows_during_an_alteration(from: Engine, to: Engine) {
         .source
         .exec(&["ALTER TABLE memo ADD note int"])
         .await;
-    assert_others_flow(&fixture, 1, &["INSERT INTO memo VALUES (2, 2, 2)"]).await;
+    assert_others_flow(fixture, 1, &["INSERT INTO memo VALUES (2, 2, 2)"]).await;
+    reader
+}
+
+async fn flows_during_an_alteration(from: Engine, to: Engine) {
+    let Some(mut fixture) = setup(from, to).short_lease().start_caught_up().await else {
+        return;
+    };
+    let reader = start_blocked_alteration(&fixture).await;
     fixture
         .until("the name of the altered table", |status| {
             let warning = status["follow"]["warning"].as_str().unwrap_or_default();
@@ -204,6 +209,38 @@ async fn flows_during_an_alteration(from: Engine, to: Engine) {
     let excess = checks.split("the server has counted ").nth(1);
     let excess = excess.and_then(|text| text.split(' ').next()?.parse::<u32>().ok());
     assert!(excess < Some(10_000), "{checks}");
+    fixture.complete().await;
+}
+
+/// The swap of a reloaded table does not wait for the `ALTER` of another.
+async fn flows_after_a_swap_during_an_alteration(from: Engine, to: Engine) {
+    let Some(mut fixture) = setup(from, to).short_lease().start_caught_up().await else {
+        return;
+    };
+    let reader = start_blocked_alteration(&fixture).await;
+    let reload = ["reload", "-j", JOB, "-t", "visit"];
+    fixture.cluster.sterna(&reload).ok().await;
+    let mut id = 1;
+    while fixture.status().await.expect("a status")["table_changes"]["reloaded"] != 1 {
+        id += 1;
+        assert!(id < 500, "the reload has not ended");
+        assert_others_flow(&fixture, id, &["UPDATE memo SET note = note + 1"]).await;
+    }
+    assert_others_flow(&fixture, id + 1, &[]).await;
+    assert_eq!(count(&fixture.target, "visit").await, (id + 1).to_string());
+    // The swap must not have tried the `ALTER`, which only it would have retried in this way.
+    let log = fixture.cluster.workers[0].err();
+    for interruption in [
+        "resuming from the checkpoint",
+        "yielding a lock",
+        "could not catch up",
+    ] {
+        assert!(!log.contains(interruption), "{log}");
+    }
+    reader.close().await;
+
+    until_in_sync(&fixture).await;
+    fixture.drain_and_compare().await;
     fixture.complete().await;
 }
 
@@ -330,5 +367,7 @@ pairs! {
     sync_from_mariadb_to_postgres: flows_during_a_sync, Mariadb, PostgresPrepared;
     alteration_on_postgres: flows_during_an_alteration, PostgresPrepared, PostgresPrepared;
     alteration_on_mariadb: flows_during_an_alteration, Mariadb, Mariadb;
+    swap_on_postgres: flows_after_a_swap_during_an_alteration, PostgresPrepared, PostgresPrepared;
+    swap_on_mariadb: flows_after_a_swap_during_an_alteration, Mariadb, Mariadb;
     new_cascade_on_mariadb: syncs_the_child_of_a_new_cascade, Mariadb, Mariadb;
 }

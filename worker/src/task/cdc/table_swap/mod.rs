@@ -7,6 +7,7 @@
 
 mod dropped_foreign_keys;
 mod scope_guard;
+mod waiting_tables;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -63,7 +64,9 @@ pub(crate) async fn run(ctx: &TaskContext, join: TableSwapTask) -> Result<TaskRe
             let live = unrepaired_tables(ctx, buffer.plans(), &copied).await?;
             drop(buffer);
             note = Box::pin(save_replaced_rows(ctx, &live, &job)).await?;
-            catch_up_live_tables(ctx, &join, at.clone()).await;
+            if !Box::pin(waiting_tables::can_swap_ahead(ctx, &tables)).await? {
+                catch_up_live_tables(ctx, &join, at.clone()).await;
+            }
             buffer = ApplyBuffer::open(ctx, true, &join.from, &join.apart).await?;
             if job.spec.staging().is_some() {
                 let guard = ScopeGuard::new(ctx, &join, buffer.plans(), &tables)?;
