@@ -1,6 +1,8 @@
 //! Tests table reloads during CDC by running whole jobs against the core alone. Modeled workers
 //! report success unless a test overrides the result of a task.
 
+mod table_sync;
+
 use std::collections::BTreeSet;
 
 use common::base::error_code::{Code, ErrorClass, Failure};
@@ -9,6 +11,8 @@ use common::cdc::{
     CdcAvailability, Checkpoint, DriftMode, FollowMode, StaleCause, TableSuspension,
 };
 use common::cutover::{CutoverOperation, Side};
+use common::plan::data_loss::Loss;
+use common::plan::loss_acceptance::LossAcceptance;
 use common::protocol::lease::Lease;
 use common::protocol::messages::WorkOrder;
 use common::protocol::recovery_task::SyncStep;
@@ -199,6 +203,19 @@ impl ReloadCluster {
         let open = { job.units.leased_tasks() }.find(|(_, task)| task.kind.is_endless());
         let (no, task) = open.expect("the CDC task is running");
         self.model.task_lease(no.0, task.epoch.0)
+    }
+
+    fn accept_zero_dates(&mut self) {
+        let job = self.model.state.job(JOB).expect("the job exists");
+        let mut spec = Box::new(job.spec.options());
+        let acceptance = LossAcceptance::conversion(Loss::ZeroDate, "users.d".to_owned());
+        spec.accept.push(acceptance);
+        let amend = Command::AmendJob {
+            job: JOB,
+            spec,
+            before: None,
+        };
+        self.model.apply(amend).expect("a running job accepts it");
     }
 
     /// Makes the CDC task report that `users` was altered and is suspended.
@@ -450,9 +467,9 @@ fn failed_reload_blocks_completion_but_not_cdc() {
     assert_eq!(cluster.phase(JOB), Phase::Following);
     let job = cluster.model.state.job(JOB).expect("the job exists");
     assert!(
-        job.reloads.failed.contains_key("users"),
+        job.cdc.reloads.failed.contains_key("users"),
         "{:?}",
-        job.reloads.failed
+        job.cdc.reloads.failed
     );
     cluster.complete(fails);
     assert_eq!(cluster.phase(JOB), Phase::Failed);
@@ -464,6 +481,30 @@ fn failed_reload_blocks_completion_but_not_cdc() {
     cluster.reload("users");
     cluster.run_until_idle(NO_OVERRIDE);
     assert_eq!(cluster.phase(JOB), Phase::Completed);
+}
+
+#[test]
+fn failed_reload_is_tried_again_with_a_new_acceptance() {
+    let mut cluster = ReloadCluster::following(DriftMode::Apply);
+    cluster.suspend_users_table("ALTER TABLE users ADD COLUMN d date");
+    cluster.run_until_idle(&|job, task| {
+        let creates = job != JOB && matches!(task, TaskKind::Create);
+        creates.then(|| Err(Failure::new(Code::NotRepresentable, "users.d: 0000-00-00")))
+    });
+    assert_eq!(cluster.model.state.unsynced_tables(JOB).len(), 1);
+    cluster.accept_zero_dates();
+    cluster.run_until_idle(NO_OVERRIDE);
+    assert_eq!(cluster.model.state.unsynced_tables(JOB), []);
+}
+
+#[test]
+fn an_amendment_keeps_the_failure_of_a_reload_that_it_does_not_repeat() {
+    let mut cluster = ReloadCluster::following(DriftMode::Apply);
+    cluster.reload("ordres");
+    cluster.run_until_idle(TABLES_MISSING);
+    cluster.accept_zero_dates();
+    let job = cluster.model.state.job(JOB).expect("the job exists");
+    assert!(job.cdc.reloads.failed.contains_key("ordres"));
 }
 
 #[test]
@@ -502,7 +543,7 @@ fn reload_of_unknown_table_does_not_block_the_job() {
     cluster.reload("ordres");
     cluster.run_until_idle(TABLES_MISSING);
     let job = cluster.model.state.job(JOB).expect("the job exists");
-    assert!(job.reloads.failed.contains_key("ordres"));
+    assert!(job.cdc.reloads.failed.contains_key("ordres"));
     cluster.complete(TABLES_MISSING);
     assert_eq!(cluster.phase(JOB), Phase::Completed);
 }
@@ -515,7 +556,7 @@ fn unknown_table_beside_a_known_one_is_reported() {
     cluster.model.apply(command).expect("the job is following");
     cluster.run_until_idle(NO_OVERRIDE);
     let job = cluster.model.state.job(JOB).expect("the job exists");
-    assert_eq!(Vec::from_iter(job.reloads.failed.keys()), ["ordres"]);
+    assert_eq!(Vec::from_iter(job.cdc.reloads.failed.keys()), ["ordres"]);
     cluster.complete(NO_OVERRIDE);
     assert_eq!(cluster.phase(JOB), Phase::Completed);
 }
@@ -651,100 +692,6 @@ fn job_fails_if_new_tables_keep_appearing_during_completion() {
         let checks = job.units.tasks().filter(|(_, task)| is_check(&task.kind));
         assert_eq!(checks.count(), expected, "{drift:?}");
     }
-}
-
-#[test]
-fn a_table_whose_unique_values_keep_moving_is_deferred() {
-    let mut cluster = ReloadCluster::following(DriftMode::Stop);
-    let mut checkpoint = Checkpoint {
-        position: cluster_model::position(1 << 40),
-        ..Checkpoint::default()
-    };
-    let conflict = TableSuspension::stale(StaleCause::UniqueConflict, "duplicate key");
-    checkpoint.apart.aside.insert(TableNo(1), conflict);
-    let conflicts = std::cell::Cell::new(0);
-    cluster.run_until_idle(&|_, task| {
-        (task.moves_target() && conflicts.replace(conflicts.get() + 1) < 4)
-            .then(|| Ok(TaskResult::Followed(Box::new(checkpoint.clone()))))
-    });
-    let job = cluster.model.state.job(JOB).expect("the job exists");
-    assert_eq!(job.phase(), Phase::Following);
-    let plan = job.plan.as_ref().expect("a plan");
-    assert_eq!(plan.final_sync_tables(), BTreeSet::from([TableNo(1)]));
-}
-
-#[test]
-fn a_stale_table_is_synced_a_bounded_number_of_times_instead_of_reloaded() {
-    let (table, cause) = (TableNo(1), StaleCause::UnusableEvent);
-    let mut cluster = ReloadCluster::following(DriftMode::Apply);
-    let mut checkpoint = Checkpoint {
-        position: cluster_model::position(1 << 40),
-        ..Checkpoint::default()
-    };
-    checkpoint.apart.aside.insert(
-        table,
-        TableSuspension::stale(cause, "a statement was logged"),
-    );
-    cluster.run_until_idle(&|_, task| {
-        task.moves_target()
-            .then(|| Ok(TaskResult::Followed(Box::new(checkpoint.clone()))))
-    });
-    assert_eq!(cluster.phase(JOB), Phase::Failed);
-    let unsynced = cluster.model.state.unsynced_tables(JOB);
-    let states: Vec<_> = unsynced
-        .iter()
-        .map(|table| (table.no, table.state))
-        .collect();
-    assert_eq!(states, [(Some(table), TablePhase::Stale(cause))]);
-
-    let resume = Command::SetIntent {
-        job: JOB,
-        intent: Intent::Run,
-    };
-    cluster.model.apply(resume).expect("the job has failed");
-    cluster.run_until_idle(NO_OVERRIDE);
-    let state = &cluster.model.state;
-    assert_eq!(state.unsynced_tables(JOB), []);
-    assert_eq!(state.jobs().count(), 1, "no reload was started");
-    let tasks = state.job(JOB).expect("the job exists").units.tasks();
-    let parts = tasks.filter_map(|(_, task)| Some(task.kind.resync_part()?.table));
-    assert_eq!(parts.collect::<BTreeSet<_>>(), BTreeSet::from([table]));
-}
-
-#[test]
-fn a_failed_job_never_widens_a_partial_repair() {
-    let accepts = |cluster: &mut ReloadCluster, table: &str, only: &[DifferenceKind]| {
-        let mut request = SyncRequest::default();
-        request.only.extend_from_slice(only);
-        request.ranges.push(TableRange {
-            table: table.to_owned(),
-            key: Default::default(),
-            ranges: Vec::new(),
-            keys: Vec::new(),
-            target_key: Vec::new(),
-        });
-        let command = Command::SyncTables { job: JOB, request };
-        cluster.model.state.apply_entry(Entry {
-            at: cluster.model.view.now,
-            commands: vec![command],
-        })[0]
-            .is_ok()
-    };
-    let failure = || Err(Failure::new(Code::AccessDenied, "denied"));
-    let missing = [DifferenceKind::Missing];
-
-    let mut cluster = ReloadCluster::submitted(DriftMode::Stop);
-    cluster.run_until_idle(&|_, task| task.moves_target().then(failure));
-    assert_eq!(cluster.phase(JOB), Phase::Failed);
-    assert!(!accepts(&mut cluster, "users", &missing));
-    assert!(accepts(&mut cluster, "users", &[]));
-
-    let mut cluster = ReloadCluster::following(DriftMode::Stop);
-    assert!(accepts(&mut cluster, "users", &missing));
-    cluster.run_until_idle(&|_, task| task.resync_part().map(|_| failure()));
-    assert_eq!(cluster.phase(JOB), Phase::Failed);
-    assert!(!accepts(&mut cluster, "orders", &[]));
-    assert!(accepts(&mut cluster, "users", &missing));
 }
 
 #[test]

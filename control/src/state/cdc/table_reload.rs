@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use crate::state::table::state::TableEvent;
 use crate::state::{
-    Applied, EventKind, Intent, Job, Phase, Rejected, Stage, State, Task, TaskStage,
+    Applied, EventKind, Intent, Job, Phase, Rejected, Stage, State, TablePhase, Task, TaskStage,
 };
 use common::base::error_code::{Code, Failure};
 use common::base::id::{JobId, Millis};
@@ -107,6 +107,22 @@ impl State {
             reload.spec.include.contains(pattern) && !job.cdc.reloads.queued.contains(pattern)
         };
         patterns.iter().all(is_served).then_some(reload_id)
+    }
+
+    /// With `--drift apply`, reloads the tables that a failed reload has left without replication. New
+    /// options, such as a rule or an acceptance, may have removed the cause.
+    pub(crate) fn retry_failed_reloads(&mut self, id: JobId) {
+        let id = self.stream_of(id).map_or(id, |(stream, _)| stream);
+        let (tables, job) = (self.table_states(id), self.existing_job(id));
+        let failed = tables.iter().filter(|table| {
+            matches!(table.state, TablePhase::Suspended | TablePhase::New)
+                && job.cdc.reloads.failed.contains_key(&table.name)
+        });
+        let patterns = Vec::from_iter(failed.map(|table| exact_pattern(&table.name)));
+        if job.spec.drift == DriftMode::Apply && !patterns.is_empty() {
+            job.cdc.reloads.queue(patterns);
+            self.begin_reload(id);
+        }
     }
 
     /// Starts a reload of the queued tables, unless one is already running.

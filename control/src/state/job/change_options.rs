@@ -63,7 +63,8 @@ impl State {
             job.monitoring.notified.clear();
         }
         let mut options = Vec::from_iter(changed.iter().map(|change| change.key.to_owned()));
-        if changed.iter().all(OptionChange::is_leader_only) {
+        let is_leader_only = changed.iter().all(OptionChange::is_leader_only);
+        if is_leader_only {
             options.retain(|key| key != THROTTLE_KEY);
             options.extend(diff_throttle(&job.spec.throttle, &spec.throttle));
             job.spec = spec;
@@ -72,6 +73,9 @@ impl State {
         }
         self.amend_reload(id);
         self.amend_reverse(id);
+        if !is_leader_only {
+            self.retry_failed_reloads(id);
+        }
         self.log(Some(id), EventKind::OptionsChanged { options });
         // Abort a cutover immediately if the new options make it impossible.
         self.advance_cutover(id);
@@ -83,15 +87,8 @@ impl State {
         let job = self.existing_job(id);
         let leaves = spec.exclude != job.spec.exclude;
         let adds = job.queue_added_tables(&spec);
-        // A reload may have failed for lack of a rule, such as that of a new column.
-        let retries = spec.rules != job.spec.rules
-            && spec.drift == DriftMode::Apply
-            && !job.cdc.reloads.failed.is_empty();
-        if retries {
-            job.cdc.reloads.forget_failures();
-        }
         job.apply_options(spec);
-        if (leaves || adds || retries) && job.plan.is_some() {
+        if (leaves || adds) && job.plan.is_some() {
             job.release_excluded_tables();
             job.release_excluded_objects();
             // A CDC task reads the excluded tables only at startup, so replace it.
