@@ -160,9 +160,15 @@ impl TableEditor<'_, '_> {
     }
 
     /// Replaces target tables with their reloaded copies.
-    pub(crate) async fn swap(&mut self, tables: &[TableSwap], guard: &dyn SwapGuard) -> Result<()> {
+    pub(crate) async fn swap(
+        &mut self,
+        ctx: &TaskContext,
+        tables: &[TableSwap],
+        guard: &dyn SwapGuard,
+    ) -> Result<()> {
         let mut applier = self.session.applier.lock().await;
-        applier.ddl().swap_tables(tables, guard).await
+        let swapping = applier.ddl().swap_tables(tables, guard);
+        ctx.meter.timed(WaitOn::Target, swapping).await
     }
 
     /// Records that the reloaded copies are in place and resumes their replication.

@@ -117,7 +117,7 @@ async fn swap_tables<'a>(
     let tables = Vec::from_iter(joining.tables.values());
     Box::pin(port_objects::drop_dependents(ctx, buffer.plans(), &tables)).await?;
     Box::pin(saved_access::save_grants(ctx)).await?;
-    if let Err(error) = buffer.table_editor().swap(&swaps, guard).await {
+    if let Err(error) = buffer.table_editor().swap(ctx, &swaps, guard).await {
         // After a permanent error no table was changed, so cancel the swap.
         if error.class == ErrorClass::Permanent {
             drop(buffer);
