@@ -244,6 +244,33 @@ async fn flows_after_a_swap_during_an_alteration(from: Engine, to: Engine) {
     fixture.complete().await;
 }
 
+/// A reader of the reloaded table keeps the swap from ending.
+async fn flows_during_a_blocked_swap(from: Engine, to: Engine) {
+    let Some(mut fixture) = setup(from, to).short_lease().start_caught_up().await else {
+        return;
+    };
+    let mut reader = DbSession::open(&fixture.target).await.expect("a session");
+    reader.run("BEGIN").await.expect("a transaction");
+    let reading = reader.query_ints("SELECT page FROM visit");
+    reading.await.expect("rows");
+    let reload = ["reload", "-j", JOB, "-t", "visit"];
+    fixture.cluster.sterna(&reload).ok().await;
+    fixture.until_logged("ST3003").await;
+    // The table has no key, so it would show a change that was lost or applied twice.
+    for id in 1..=3 {
+        assert_others_flow(&fixture, id, &[]).await;
+    }
+    assert_eq!(count(&fixture.target, "visit").await, "3");
+    reader.close().await;
+
+    let is_reloaded = |status: &serde_json::Value| status["table_changes"]["reloaded"] == 1;
+    fixture.until("the swap", is_reloaded).await;
+    assert_others_flow(&fixture, 4, &[]).await;
+    assert_eq!(count(&fixture.target, "visit").await, "4");
+    fixture.drain_and_compare().await;
+    fixture.complete().await;
+}
+
 /// The parent is ahead of a child whose cascade the bypass did not know.
 async fn syncs_the_child_of_a_new_cascade(from: Engine, to: Engine) {
     let Some(mut fixture) = setup(from, to).short_lease().start_caught_up().await else {
@@ -369,5 +396,7 @@ pairs! {
     alteration_on_mariadb: flows_during_an_alteration, Mariadb, Mariadb;
     swap_on_postgres: flows_after_a_swap_during_an_alteration, PostgresPrepared, PostgresPrepared;
     swap_on_mariadb: flows_after_a_swap_during_an_alteration, Mariadb, Mariadb;
+    blocked_swap_on_postgres: flows_during_a_blocked_swap, PostgresPrepared, PostgresPrepared;
+    blocked_swap_on_mariadb: flows_during_a_blocked_swap, Mariadb, Mariadb;
     new_cascade_on_mariadb: syncs_the_child_of_a_new_cascade, Mariadb, Mariadb;
 }

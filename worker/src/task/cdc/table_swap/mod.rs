@@ -6,6 +6,7 @@
 //! task first raises the main job's CDC fence, so no other task can write that checkpoint.
 
 mod dropped_foreign_keys;
+mod interrupted_swap;
 mod scope_guard;
 mod waiting_tables;
 
@@ -41,11 +42,16 @@ pub(crate) async fn run(ctx: &TaskContext, join: TableSwapTask) -> Result<TaskRe
         .get(join.job, &join.uid, 0, &PlanScope::Whole)
         .await?;
     let mut buffer = ApplyBuffer::open(ctx, true, &join.from, &join.apart).await?;
-    // Finish a swap that a previous owner of this task started.
-    let known =
-        { buffer.checkpoint().joining.as_deref() }.filter(|joining| joining.job == join.uid);
+    let known = buffer.checkpoint().joining.as_deref();
+    let mut known = known.filter(|joining| joining.job == join.uid).cloned();
+    // The swap of an earlier attempt starts over, unless it has moved the tables.
+    if known.is_some() && interrupted_swap::has_staging_tables(ctx, &job).await? {
+        Box::pin(interrupted_swap::cancel_and_flow(ctx, &join, buffer)).await?;
+        buffer = ApplyBuffer::open(ctx, true, &join.from, &join.apart).await?;
+        known = None;
+    }
     let mut note = None;
-    let joining = match known.cloned() {
+    let joining = match known {
         Some(known) => known,
         None => {
             let tables = assign_table_numbers(buffer.plans(), reload_plan(&job)?);
@@ -122,8 +128,7 @@ async fn swap_tables<'a>(
         if error.class == ErrorClass::Permanent {
             drop(buffer);
             let mut buffer = ApplyBuffer::open(ctx, true, &join.from, &join.apart).await?;
-            buffer.table_editor().abort_swap().await?;
-            Box::pin(saved_access::restore_grants(ctx, &ctx.plan()?.objects)).await?;
+            cancel_swap(ctx, &mut buffer).await?;
         }
         return Err(error);
     }
@@ -143,6 +148,12 @@ async fn swap_tables<'a>(
     let dropped = dropped_foreign_keys::find_dropped_keys(ctx, joining.foreign_keys).await?;
     buffer.table_editor().finish_swap(ctx, dropped).await?;
     Ok(buffer)
+}
+
+/// Resumes the replication of the old copies, which no swap may have replaced.
+async fn cancel_swap(ctx: &TaskContext, buffer: &mut ApplyBuffer<'_>) -> Result<()> {
+    buffer.table_editor().abort_swap().await?;
+    Box::pin(saved_access::restore_grants(ctx, &ctx.plan()?.objects)).await
 }
 
 /// Returns the live tables among `reloaded` that a resync has skipped. They may hold the last copy of
