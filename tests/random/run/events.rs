@@ -3,8 +3,9 @@
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use test_support::test_env::Kind;
+use test_support::test_env::{Database, Kind};
 use test_support::wait::pause;
+use test_support::workload::connection::DbSession;
 
 use super::Run;
 use super::job::{HANG_TIMEOUT, error_code, run_command};
@@ -24,6 +25,17 @@ const IDLE_DETECTION_MAX: Duration = Duration::from_secs(20);
 /// Each poll starts processes and sessions, which compete with the job.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
+/// The application writes once in each round for which a reader blocks a swap.
+const READER_ROUNDS: u32 = 5;
+const READER_ROUND: Duration = Duration::from_secs(2);
+
+async fn open_reader(database: &Database) -> Result<DbSession, String> {
+    let mut reader = DbSession::open(database).await?;
+    reader.run("BEGIN").await?;
+    reader.query_ints("SELECT count(*) FROM customer").await?;
+    Ok(reader)
+}
+
 impl Run<'_> {
     /// Performs an event, and returns whether it took effect.
     pub(super) async fn perform(&mut self, event: Event) -> Checked<bool> {
@@ -41,11 +53,7 @@ impl Run<'_> {
                 self.is_paused |= self.request(&["pause"]).await?;
                 return Ok(self.is_paused);
             }
-            Event::Reload => {
-                self.has_ddl_after_switch |= self.has_switched();
-                let table = format!("{}customer", self.story.table_prefix());
-                return self.request(&["reload", "-t", &table]).await;
-            }
+            Event::Reload => return Box::pin(self.reload()).await,
             Event::Resync => return self.request(&["resync"]).await,
             Event::Verify | Event::Repair if self.has_switched() => {
                 // The write block protects the inactive side from damage.
@@ -241,6 +249,27 @@ impl Run<'_> {
         self.plan_repair().await?;
         self.is_paused = was_paused && self.request(&["pause"]).await?;
         self.keep_writing().await
+    }
+
+    /// Reloads a table. In every other story, a reader of the old copy blocks the first attempts of the swap.
+    async fn reload(&mut self) -> Checked<bool> {
+        self.has_ddl_after_switch |= self.has_switched();
+        let table = format!("{}customer", self.story.table_prefix());
+        let inactive = self.sites.database(self.active.other()).clone();
+        let mut reader = None;
+        if self.story.seed.is_multiple_of(2) && inactive.kind != Kind::Sqlite {
+            // The copy may not have created the table yet.
+            reader = open_reader(&inactive).await.ok();
+        }
+        let is_requested = self.request(&["reload", "-t", &table]).await?;
+        if let Some(reader) = reader {
+            for _ in 0..READER_ROUNDS {
+                self.keep_writing().await?;
+                pause(READER_ROUND).await;
+            }
+            reader.close().await;
+        }
+        Ok(is_requested)
     }
 
     async fn plan_repair(&mut self) -> Checked {
