@@ -150,12 +150,15 @@ impl TableEditor<'_, '_> {
 
     /// Resumes replication to the old copies after a swap that replaced no table.
     pub(crate) async fn abort_swap(&mut self) -> Result<()> {
-        self.checkpoints.pending.joining = None;
-        self.checkpoints
-            .pending
-            .apart
-            .aside
-            .retain(|_, suspension| suspension.kind != SuspensionKind::Swapping);
+        let pending = &mut self.checkpoints.pending;
+        let swapped = pending
+            .joining
+            .take()
+            .map(|swap| swap.tables)
+            .unwrap_or_default();
+        pending.apart.aside.retain(|no, suspension| {
+            suspension.kind != SuspensionKind::Swapping || !swapped.contains_key(no)
+        });
         self.checkpoints.commit(self.session).await
     }
 

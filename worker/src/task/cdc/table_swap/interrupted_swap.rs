@@ -1,5 +1,5 @@
 //! Lets replication continue between the attempts of a table swap, which a reader of the target can block
-//! for hours.
+//! until they are used up.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,16 +11,20 @@ use tokio::time::timeout;
 use crate::runtime::loaded_job::LoadedJob;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::{self, ApplyBuffer};
+use crate::task::inspect::superseded;
 use crate::task::with_staging_tables;
 
 /// The time for which the tables flow grows by this much with each attempt, up to [`FLOW_MAX`].
 const FLOW_STEP: Duration = Duration::from_secs(2);
 const FLOW_MAX: Duration = Duration::from_secs(20);
 
-/// Returns whether the `reload` has staging tables, so that no swap has moved them yet. The caller must
-/// hold the CDC fence, which ends the sessions of earlier attempts.
-pub(super) async fn has_staging_tables(ctx: &TaskContext, reload: &Arc<LoadedJob>) -> Result<bool> {
-    if reload.spec.staging().is_none() {
+/// Returns whether the swap of the `reload` may start over, because it has moved no staging table. The
+/// caller must hold the CDC fence, which ends the session of the previous attempt.
+pub(super) async fn can_start_over(ctx: &TaskContext, reload: &Arc<LoadedJob>) -> Result<bool> {
+    // Only a finished swap restores the write block of an inactive side. A source without a retained
+    // log captures changes by triggers, whose renewal would hide that a table was created again.
+    let is_cancellable = !ctx.job.spec.is_reverse() && ctx.plan()?.strategy.retains_log;
+    if !is_cancellable || reload.spec.staging().is_none() {
         return Ok(false);
     }
     let staged = with_staging_tables(Arc::clone(reload));
@@ -53,5 +57,6 @@ pub(super) async fn cancel_and_flow(
     if let Ok(Err(error)) = timeout(duration, Box::pin(flowing)).await {
         tracing::warn!(lease = %ctx.lease, %error, "cannot replicate between the attempts of a table swap");
     }
-    Ok(())
+    // Another job may have made the target the active side meanwhile.
+    Box::pin(superseded::check_before_task(ctx)).await
 }

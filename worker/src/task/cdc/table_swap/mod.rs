@@ -45,7 +45,7 @@ pub(crate) async fn run(ctx: &TaskContext, join: TableSwapTask) -> Result<TaskRe
     let known = buffer.checkpoint().joining.as_deref();
     let mut known = known.filter(|joining| joining.job == join.uid).cloned();
     // The swap of an earlier attempt starts over, unless it has moved the tables.
-    if known.is_some() && interrupted_swap::has_staging_tables(ctx, &job).await? {
+    if known.is_some() && interrupted_swap::can_start_over(ctx, &job).await? {
         Box::pin(interrupted_swap::cancel_and_flow(ctx, &join, buffer)).await?;
         buffer = ApplyBuffer::open(ctx, true, &join.from, &join.apart).await?;
         known = None;
